@@ -29,7 +29,7 @@ EXECUTED_PAGES = [
     TROUBLESHOOTING,
     *sorted(ROOT.glob("docs/guides/*.md")),
     ROOT / "docs/reference/handlers.md",
-    ROOT / "docs/reference/typescript-values.md",
+    *sorted(ROOT.glob("docs/reference/*-values.md")),
     ROOT / "shared/sdks/python/README.md",
     ROOT / "shared/sdks/typescript/README.md",
 ]

@@ -16,6 +16,8 @@ PYTHON_PACKAGES+=("celery==5.7.0" "cloudevents==2.2.0" "standardwebhooks==1.4.2"
 PYTHON_PACKAGES+=("async-timeout==4.0.3")
 # The back end of examples/web-chat.
 PYTHON_PACKAGES+=("fastapi==0.171.0" "uvicorn==0.59.1")
+# The recipes of docs/reference/python-values.md. Django 6 needs Python 3.12.
+PYTHON_PACKAGES+=("sqlmodel==0.0.50" "sqlalchemy>=2" "django>=5.2")
 # Reads docstrings for tests/scripts/sdk-reference.
 PYTHON_PACKAGES+=("griffelib==2.5.0")
 
@@ -25,6 +27,7 @@ has_packages() {
 from importlib.util import find_spec
 assert all(map(find_spec, ["agents", "fastmcp", "genai_prices", "opentelemetry.proto", "pydantic_ai", "pytest"]))
 assert all(map(find_spec, ["anthropic", "griffe", "langchain", "langchain_openai", "langgraph", "pandas"]))
+assert all(map(find_spec, ["django", "sqlmodel"]))
 assert all(map(find_spec, ["async_timeout", "celery", "cloudevents", "fastapi", "standardwebhooks", "stripe"]))' >/dev/null 2>&1
 }
 

@@ -322,16 +322,6 @@ class RoundTrips(unittest.TestCase):
         self.assertIs(carried(Color.RED, str), Color.RED)
         self.assertEqual(carried((1,), Sequence[int]), (1,))
 
-    def test_a_type_that_is_not_restored_logs_a_warning(self) -> None:
-        class Array:
-            def tolist(self) -> list[int]:
-                return [1]
-
-        for annotation, value in [(Array, Array()), (Any, range(1, 2))]:
-            with self.assertLogs("standfast", "WARNING") as logs:
-                self.assertEqual(carried(value, annotation), [1])
-            self.assertIn(f"a {type(value).__name__} is stored only as a list", logs.output[0])
-
 
 class Refusals(unittest.TestCase):
     def test_a_secret_is_never_stored(self) -> None:
@@ -352,9 +342,11 @@ class Refusals(unittest.TestCase):
             (Account(pin=7), r"value\.pin: .*`exclude=True`"),
             (Cart(extra={"a": object()}), r"value\.extra\.a: the type object"),
             (session, r"value\._file: "),
-            (Box(math.inf), r"value\.item: JSON has no inf"),
         ]:
             self.assertRaisesRegex(CodecError, message, pack, value, type(value), "value", CALL)
+        self.assertRaisesRegex(
+            CodecError, r"\.item: JSON has no inf", stored, Box(math.inf), Box, OUTPUT
+        )
         cycle: Tree[int] = Tree(1)
         cycle.children.append(cycle)
         self.assertRaisesRegex(CodecError, "contains itself", pack, cycle, Any, "value", CALL)
@@ -409,8 +401,9 @@ class Markers(unittest.TestCase):
         self.assertLessEqual(encode(shown, "").items(), stored(shown, Shown, OUTPUT).items())
 
     def test_external_data_cannot_choose_a_class_or_skip_validation(self) -> None:
-        with self.assertLogs("standfast", "WARNING"):
-            self.assertEqual(decode(stored(Denied("a"), Any), Any, "it", EXTERNAL), {"by": "a"})
+        with self.assertRaisesRegex(CodecError, "sent as a Denied, .*`result_type`"):
+            decode(stored(Denied("a"), Any), Any, "it", EXTERNAL)
+        self.assertEqual(decode(stored(Denied("a"), Any), dict, "it", EXTERNAL), {"by": "a"})
         for marker in ({"form": "unvalidated"}, "dict", f"{__name__}:Cart"):
             with self.assertRaisesRegex(CodecError, "greater than 0"):
                 decode({"$python": marker, "cents": -1}, Order, "order", EXTERNAL)

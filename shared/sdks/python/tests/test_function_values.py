@@ -131,17 +131,13 @@ class Values(FunctionTest):
         @self.app.task
         async def job() -> None:
             self.runs.append(await sf.run_step("same", late))
-            self.runs.append(await sf.run_step("untyped", lambda: late(more=(int, 2))))
-            await sf.run_step("typed", lambda: late(more=(int, 2)), result_type=Order)
+            for result_type in (None, Order):
+                with self.assertRaisesRegex(sf.StepFailed, "restore this Late.*at module level"):
+                    await sf.run_step("more", lambda: late(more=(int, 2)), result_type=result_type)
 
         self.serve()
-        with self.assertLogs("standfast", "WARNING") as logs:
-            error = self.blocked(job.start())
-        self.assertEqual(
-            self.runs[:2], [Order(cents=1), {"cents": 1, "currency": "USD", "more": 2}]
-        )
-        self.assertIn("only the JSON form of this Late", logs.output[0])
-        self.assertRegex(error.message, "could not restore this Late.*at module level")
+        self.finish(job.start())
+        self.assertEqual(self.runs, [Order(cents=1)])
 
     def test_other_callers_get_the_json_form_of_what_has_no_annotation(self) -> None:
         @self.app.step

@@ -31,7 +31,7 @@ The package is not on PyPI, so [install its extras](../guides/installation.md) f
             continue_as_new in_task is_replaying""",
         "Inside a step": "current_attempt Attempt AsyncAttempt",
         "Synchronous tasks": "sync/* Callback",
-        "Values": "CodecError",
+        "Values": "register_codec CodecError",
         "Results and control": "TaskHandle AsyncTaskHandle",
         "Conversations": """App.conversation Conversation Turn AsyncTurn new_messages
             conversation_key""",

@@ -1,6 +1,7 @@
 """Run Python functions as durable Standfast tasks."""
 
 from . import sync
+from ._codec.registry import register_codec
 from .ambient import current_attempt, in_task, is_replaying
 from .app import App
 from .attempt import AsyncAttempt, Attempt
@@ -125,6 +126,7 @@ __all__ = [
     "propose",
     "publish",
     "random",
+    "register_codec",
     "request_input",
     "run_step",
     "scope",

@@ -91,55 +91,11 @@ class BatchError(StandfastError):
 
 
 class CodecError(StandfastError, TypeError, ValueError):
-    """A value cannot be converted to or from JSON. In a step, this is a permanent failure.
+    """A value would not arrive with its type. In a step, this is a permanent failure.
 
-    Arguments, results, receipts, signals and answers are stored as JSON, and annotations convert
-    them back: `def refund(order: Order) -> list[Receipt]` receives an `Order`, and its caller gets
-    receipts. If that is impossible, this error names the path, such as `output.rows[3].file`.
-
-    | Python | JSON |
-    | --- | --- |
-    | Dataclass, Pydantic model, mapping | Object |
-    | Tuple, set, other sequences, NumPy array | Array |
-    | `datetime`, `date`, `time`, `timedelta` | ISO 8601 string |
-    | `Decimal`, `Fraction`, `UUID`, `Path` | String |
-    | `bytes` | Base64 string |
-    | `Enum` | Its value |
-
-    Where plain JSON would be decoded wrongly, a `$python` field records the member of a union, a
-    subclass, a time zone or a model's unset fields: `{"$python": "Denied", "by": "ana"}`. A value
-    that is not an object is wrapped: `{"$python": "tuple", "$value": [1, 2]}`.
-
-    **Refused values.** These raise the error: a `SecretStr` (pass the secret's name, and read it in
-    the step), an `exclude=True` field that differs from its default, other objects, and, outside a
-    model, NaN and integers beyond 64 bits. If the step has an effect, its receipt is stored with
-    `null` for those parts, so that a retry does not repeat the effect.
-
-    **Without an annotation,** or under `Any`:
-
-    - Values that a task exchanges with its steps, closures and child tasks keep their type, and so
-      do the arguments of `Task.start`. Their class must exist when the worker starts. Otherwise
-      they arrive as JSON, with a warning.
-    - Values that another language may read or write arrive as JSON: a task's result, and those of
-      plans, schedules, `call` and `start_function`. A task's result logs a warning when it loses a
-      type other than a tuple. It keeps a time's offset, but not its zone or a model's unset fields.
-    - Signals and answers arrive as JSON unless you pass `result_type`. Under `str | datetime`, a
-      string stays a string.
-
-    **Validation and conversion:**
-
-    - Pydantic validates its models and `Annotated` constraints. A validator that is not idempotent
-      changes a value only once. Validators also run during encoding, so avoid side effects in them.
-    - Outside data (HTTP, plans, signals and answers) is always validated, and cannot name a class
-      that the annotation does not allow. It is refused if a second validation would change it.
-    - Outside data is also refused if it fits two classes of a union equally. Give each class a
-      `Literal` field, or send `$python`. A step or a handle takes the first class, with a warning.
-    - `standfast start` enforces annotations that have only JSON types, such as `list[str]`. Other
-      outside data that does not fit them logs a warning.
-    - A value is converted to its annotation where possible, such as a `dict` to a model.
-    - NumPy values, ranges, dictionary views, and unannotated subclasses of `str`, `list` or `dict`
-      arrive as the plain type, with a warning.
-    - Adding an annotation, or a field with a default, does not block open tasks.
+    The message has the value's path, such as `output.rows[3].file`, and the remedy. See
+    [Python values and errors](python-values.md) for the supported types, and `register_codec` for
+    others.
     """
 
 

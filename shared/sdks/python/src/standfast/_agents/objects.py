@@ -21,8 +21,8 @@ from .._codec.annotations import PRIMITIVES, cached, is_record
 from .._codec.classes import BUILT_IN, BUILT_IN_NAMES, _family, survives_restart
 from .._codec.comparison import is_same
 from .._codec.decoding import FACTORIES
-from .._codec.encoding import is_secret
 from .._codec.frames import is_tabular, pack_tabular, unpack_tabular
+from .._codec.packing import Packer
 from .._worker.state import current
 from ..errors import CodecError
 from ..types import Json
@@ -264,10 +264,10 @@ def _read_cell(stored: Any) -> Any:
 def exactly_packed(value: Any) -> Any:
     """Returns the codec's form of a value, or raises if that would not restore it."""
     cls = type(value)
-    if not is_secret(value) and hasattr(cls, "tolist"):
-        raise CodecError(f"a {cls.__name__} cannot be stored; convert it with `tolist()`")
-    packed = pack(value, Any, "value", Channel.CALL)
-    if not is_same(value, decode(packed, Any, "value", Channel.CALL)):
+    packer = Packer(Channel.CALL, "value")
+    packed = packer.run(value, Any)
+    # `Writer` compresses tables.
+    if packer.has_tables or not is_same(value, decode(packed, Any, "value", Channel.CALL)):
         raise CodecError(f"a {cls.__name__} cannot be restored from its JSON form")
     return packed
 

@@ -13,6 +13,8 @@ from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, get_args
 
 from typing_extensions import Self, get_type_hints, is_typeddict
 
+from .frames import is_tabular_class
+from .registry import registered
 from .scalars import SCALARS
 
 T = TypeVar("T")
@@ -161,6 +163,18 @@ def is_custom(cls: type) -> bool:
     return "pydantic" in sys.modules and (is_known or hasattr(cls, "__get_pydantic_core_schema__"))
 
 
+def is_opaque(cls: Any) -> bool:
+    """Whether a shape's class can only be restored by a codec."""
+    if is_open(cls) or cls in (Union, Literal):
+        return False
+    is_standard = issubclass(cls, (*PRIMITIVES, *SCALARS, abc.Mapping)) or is_collection(cls)
+    return not (is_standard or is_record(cls) or is_custom(cls))
+
+
+def has_codec(cls: Any) -> bool:
+    return isinstance(cls, type) and (is_tabular_class(cls) or registered(cls) is not None)
+
+
 def item_types(shape: Shape, count: int) -> tuple[Any, ...]:
     """Returns the annotations of a collection's items. Only a tuple may have another count."""
     if shape.cls is tuple and shape.arguments and shape.arguments[-1] is not ...:
@@ -229,15 +243,20 @@ def _substitute(annotation: Any, bound: dict[Any, Any]) -> Any:
     return generic[replaced if len(replaced) > 1 else replaced[0]]
 
 
-@cached
 def converts(annotation: Any) -> bool:
     """Whether decoding does more than check JSON types."""
-    return any(map(_converts, _parts(annotation, [])))
+    is_converted, classes = _conversions(annotation)
+    return is_converted or any(map(has_codec, classes))
 
 
 @cached
-def unresolved(annotation: Any) -> Unresolved | None:
-    return next((it.cls for it in _parts(annotation, []) if isinstance(it.cls, Unresolved)), None)
+def _conversions(annotation: Any) -> tuple[bool, list[Any]]:
+    """Also returns the classes for which a codec may be registered later."""
+    if any(map(_converts, _parts(annotation, []))):
+        return True, []
+    return False, [
+        it.cls for it in _parts(annotation, []) if it.cls not in (*PRIMITIVES, list, dict)
+    ]
 
 
 def _converts(shape: Shape) -> bool:

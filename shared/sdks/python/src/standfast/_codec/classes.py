@@ -5,6 +5,7 @@ A name comes from data, so nothing here imports a module or evaluates an attribu
 
 from __future__ import annotations
 
+import copy
 import sys
 import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -18,7 +19,7 @@ from typing import Any
 from uuid import UUID
 
 from .annotations import PRIMITIVES, is_custom, is_named_tuple, is_record
-from .records import origin_of
+from .records import field_names, origin_of
 
 _CONTAINERS = (list, tuple, set, frozenset, deque, dict, OrderedDict, defaultdict, Counter)
 _SCALARS = (datetime, date, time, timedelta, Decimal, Fraction, UUID, bytes, bytearray)
@@ -48,6 +49,30 @@ def survives_restart(cls: type) -> bool:
     """Whether a new worker has the class, without running the step that imported or defined it."""
     known = _at_start.get()
     return known is None or id(origin_of(cls)) in known
+
+
+def as_stable(value: Any, declared: type | None = None) -> Any:
+    """Returns the value as an instance of a class that a replay can find, or `None`.
+
+    Some libraries return an instance of a subclass that they create, and that adds no field.
+    """
+    kind = type(value)
+    if survives_restart(kind):
+        return value
+    for base in kind.__mro__[1:] if is_record(kind) else ():
+        if is_record(base) and (base is declared or survives_restart(base)):
+            if field_names(base) == field_names(kind):
+                stable = copy.copy(value)
+                object.__setattr__(stable, "__class__", base)
+                return stable
+    return None
+
+
+def late_class(cls: type) -> str:
+    return (
+        f"this {cls.__name__}, whose class did not exist when the worker started; name it in the "
+        "annotation or in `result_type`, or import or define it at module level"
+    )
 
 
 def is_nameable(cls: type) -> bool:

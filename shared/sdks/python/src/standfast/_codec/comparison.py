@@ -10,8 +10,10 @@ from enum import Enum
 from typing import Any
 
 from .annotations import is_record
+from .journals import is_old_journal
 from .markers import Channel
 from .records import MISSING, extra_of, fields_of, origin_of, private_of, unset_of
+from .registry import registered
 from .scalars import zone_of
 
 
@@ -56,6 +58,8 @@ class _Comparison:
             self._parents.remove(id(one))
 
     def _same_content(self, one: Any, other: Any) -> bool:
+        if codec := registered(type(one)):
+            return self.same(codec.encode(one), codec.encode(other))
         if is_record(type(one)):
             return self._same_record(one, other)
         if isinstance(one, (datetime, time)):
@@ -79,6 +83,8 @@ class _Comparison:
         if hasattr(type(one), "iloc"):  # In pandas, `==` compares cell by cell.
             return bool(one.equals(other))
         if hasattr(one, "tolist"):
+            if getattr(one, "dtype", 0) != getattr(other, "dtype", 0) and not is_old_journal():
+                return False
             return self.same(one.tolist(), other.tolist())
         return (one == other) is True
 

@@ -13,16 +13,19 @@ from typing import Annotated, Any, Literal, Union
 from typing_extensions import is_typeddict
 
 from ..errors import CodecError
-from . import records
+from . import frames, records
 from .annotations import (
     PRIMITIVES,
     Shape,
+    Unresolved,
     converts,
     entry_types,
     field_types,
+    has_codec,
     is_collection,
     is_custom,
     is_named_tuple,
+    is_opaque,
     is_open,
     is_pydantic,
     is_record,
@@ -31,13 +34,15 @@ from .annotations import (
     members,
     pydantic_fields,
     split,
-    unresolved,
 )
 from .classes import BUILT_IN, find_class
+from .coded import decode_with, find_codec, is_codec_name
 from .comparison import is_same
 from .encoding import Invalid, json_form
+from .journals import is_old_journal
 from .markers import VALUE, Channel, Marker, has_markers, mark, unmark
 from .model_dumps import tidy_dump
+from .registry import PREFIX, registered, remedy
 from .scalars import SCALARS, parse
 from .typescript import without_types
 from .warnings import quoted, warn_once
@@ -68,7 +73,8 @@ def decode(
     """Converts JSON to `annotation`. `name` is the root of the path in an error.
 
     An annotation made only of JSON types needs no conversion and, as elsewhere in Python, is not
-    enforced. With `may_guess`, an object that fits several members of a union is the first.
+    enforced. `may_guess` is for data that an SDK without markers may have stored: an object that
+    fits several members of a union is the first, and a type that is not known is skipped.
     With `may_be_edited`, an unset field that differs from its default was set by an approver.
     """
     data = data if channel is Channel.CALL else without_types(data)
@@ -77,17 +83,12 @@ def decode(
         return data
     decoder = Decoder(channel, name, is_marked=is_marked, may_guess=may_guess)
     decoder.may_be_edited = may_be_edited
-    if channel is Channel.EXTERNAL and (unknown := unresolved(annotation)):
-        warn_once(
-            f"`{name}` is not converted to its type, because {unknown.reason}; "
-            "import or define the type at module level, outside `if TYPE_CHECKING`"
-        )
     is_enforced = converts(annotation)
     try:
         if is_enforced or is_marked or channel is Channel.EXTERNAL:
             return decoder.decode(data, annotation)
     except Invalid as error:
-        if annotation is Any and channel is Channel.EXTERNAL:
+        if annotation is Any and channel is Channel.EXTERNAL and not isinstance(error, Unknown):
             return data  # It only looks like a marker.
         if is_enforced or annotation is Any or isinstance(error, Unknown):
             message = f"the {name} does not fit its type: {name}{error.path}: {error}"
@@ -99,7 +100,7 @@ def decode(
 
 
 class Unknown(Invalid):
-    """A marker names a type that this process does not have."""
+    """A marker or an annotation names a type that cannot be restored here."""
 
 
 class Doubtful(Invalid):
@@ -164,7 +165,8 @@ class Decoder:
     def _marked(self, data: Any, annotation: Any, shape: Shape) -> Any:
         body, marker = unmark(data)
         if "type" in marker:
-            name = marker.pop("type")
+            if is_codec_name(name := marker.pop("type")):
+                return self._coded(name, mark(body, marker), annotation)
             if (named := self._named(name, annotation)) is not None:
                 if not marker:
                     return self.decode(body, named)
@@ -176,6 +178,51 @@ class Decoder:
         if shape.cls is Union:
             return self._union(body, marker, shape.arguments)
         return self._plain(body, marker, shape)
+
+    def _coded(self, name: str, data: Any, annotation: Any) -> Any:
+        """Data from outside can only choose the codec of an annotated class."""
+        classes = [split(member).cls for member in members(annotation)]
+        declared = tuple(filter(has_codec, classes))
+        is_external = self._channel is Channel.EXTERNAL
+        if not name.startswith(PREFIX):
+            if not self._trusts_built_ins and not any(map(frames.is_tabular_class, declared)):
+                return self._undeclared(name, data, annotation)
+            value = frames.unpack_readable(name, data, self._inner)
+        elif not (codec := find_codec(name)) and self._channel is Channel.CALL:
+            raise Unknown(
+                f"it was stored by the {name}, which is not registered here; "
+                "call `register_codec` for that class at module level, under the same name"
+            )
+        elif codec and (not is_external or any(_are_related(codec.cls, it) for it in declared)):
+            value = decode_with(codec, self._inner(data))
+        else:
+            return self._undeclared(name, data, annotation)
+        if is_external and declared and not isinstance(value, declared):
+            raise Invalid(f"expected a {declared[0].__name__}, found a {type(value).__name__}")
+        return value
+
+    def _inner(self, data: Any) -> Any:
+        """Decodes the data of a codec, whose types no annotation declares."""
+        is_external = self._channel is Channel.EXTERNAL
+        decoder = Decoder(Channel.EXTERNAL if is_external else Channel.CALL, self._name)
+        decoder._is_in_model = is_external
+        return decoder.decode(data, Any)
+
+    def _undeclared(self, name: str, data: Any, annotation: Any) -> Any:
+        self._require_annotation(name, annotation)
+        return self.decode(data, annotation)
+
+    def _require_annotation(self, name: str, annotation: Any) -> None:
+        if any(is_open(split(member).cls) for member in members(annotation)):
+            self._refuse_json(
+                f"it was sent as a {name.rpartition(':')[2]}, which no annotation declares; "
+                "name that class, or `dict` for its JSON form, in the annotation or `result_type`"
+            )
+
+    def _refuse_json(self, problem: str) -> None:
+        """Keeps data from outside from arriving as JSON in place of another type."""
+        if self._channel is Channel.EXTERNAL and not is_old_journal():
+            self._doubt(problem, Unknown)
 
     def _may_be_data(self, data: dict[str, Any], name: str, annotation: Any) -> bool:
         """Whether an unknown marker may be a field from a writer that escapes nothing."""
@@ -211,17 +258,19 @@ class Decoder:
                 f"it was stored as {name}, which is not defined here; define or import that "
                 "class at module level, under the same name"
             )
-        if ":" in name and not (declared or self._is_trial or self._channel is Channel.VERSION_1):
-            warn_once(
-                f"`{self._name}` contains a {name.partition(':')[2]}, which arrives in its JSON "
-                "form; to get the class, name it in the annotation or in `result_type`"
-            )
+        if ":" in name and not declared:
+            self._require_annotation(name, annotation)
         return None
 
     def _plain(self, data: Any, marker: Marker, shape: Shape) -> Any:
         cls = shape.cls
         if marker.get("pairs") and (is_open(cls) or is_typeddict(cls)):
             return self._mapping(data, marker, Shape(dict))
+        if isinstance(cls, Unresolved) and data is not None:
+            self._refuse_json(
+                f"its annotation cannot be read, because {cls.reason}; "
+                "import or define the type at module level, outside `if TYPE_CHECKING`"
+            )
         if is_open(cls):
             return self._open(data)
         if cls is Literal:
@@ -230,6 +279,9 @@ class Decoder:
             return _build(cls, _expect(data, str))
         if cls in PRIMITIVES:
             return _primitive(data, cls)
+        # Between functions, data without a codec's marker is older than the codec.
+        if (codec := registered(cls)) and (self._channel is not Channel.CALL or is_opaque(cls)):
+            return None if data is None else decode_with(codec, self._inner(mark(data, marker)))
         if is_record(cls):
             return self._record(data, marker, shape)
         if issubclass(cls, SCALARS):
@@ -251,6 +303,12 @@ class Decoder:
         for primitive in (str, int, float):
             if issubclass(cls, primitive):
                 return _build(cls, _primitive(data, primitive))
+        if data is None or isinstance(data, cls) or is_old_journal():
+            return self._open(data)
+        if frames.is_tabular_class(cls):
+            return frames.from_json(self._open(data), cls, shape.arguments)
+        if shape.constrained is None and not self._is_in_model:  # A validator may convert it.
+            self._refuse_json(f"a {cls.__name__} cannot be built from JSON; {remedy(cls)}")
         return self._open(data)
 
     def _open(self, data: Any) -> Any:
@@ -328,9 +386,9 @@ class Decoder:
             )
         return best
 
-    def _doubt(self, problem: str) -> None:
+    def _doubt(self, problem: str, refusal: type[Invalid] = Doubtful) -> None:
         if not self._may_guess:
-            raise Doubtful(problem)
+            raise refusal(problem)
         warn_once(f"`{self._name}` may not be the value that was sent: {quoted(problem)}")
 
     def _fitting(self, data: Any, marker: Marker, options: tuple[Any, ...]) -> abc.Iterator[Any]:
@@ -400,6 +458,10 @@ def concrete(cls: type) -> type:
     if not inspect.isabstract(cls):
         return cls
     return dict if issubclass(cls, abc.Mapping) else set if issubclass(cls, abc.Set) else list
+
+
+def _are_related(one: type, other: type) -> bool:
+    return one in other.__mro__ or other in one.__mro__
 
 
 def _is_discriminated(shape: Shape) -> bool:

@@ -30,6 +30,8 @@ from typing import Any
 from uuid import UUID
 
 from ..errors import CodecError
+from .markers import MARKER
+from .registry import registered, remedy
 
 DEPTH_MAX = 64
 """The server's limit on nesting."""
@@ -79,6 +81,32 @@ def copy_encoded(data: Any) -> Any:
     if isinstance(data, dict):
         return {key: it if type(it) is str else copy_encoded(it) for key, it in data.items()}
     return list(map(copy_encoded, data)) if isinstance(data, (list, tuple)) else data
+
+
+class NotPlain(Exception):
+    pass
+
+
+def plain_copy(value: Any, depth: int) -> Any:
+    """The fast path. It leaves every error, and so its path, to `Packer`."""
+    kind = type(value)
+    if kind is str:
+        return value if value.isascii() else json_form(value)
+    if kind is dict and depth and MARKER not in value:
+        fields = {}
+        for key, item in value.items():
+            if type(key) is not str or not (key.isascii() or json_form(key)):
+                raise NotPlain
+            is_text = type(item) is str and item.isascii()
+            fields[key] = item if is_text else plain_copy(item, depth - 1)
+        return fields
+    elif kind is list and depth:
+        return [plain_copy(item, depth - 1) for item in value]
+    elif kind is bool or value is None or (kind is int and -(2**63) <= value < 2**64):
+        return value
+    elif kind is float and math.isfinite(value):
+        return value
+    raise NotPlain
 
 
 def json_form(value: Any) -> Any:
@@ -185,7 +213,9 @@ def simplify(value: Any) -> Any:
         return value.tolist()
     if is_secret(value):
         raise Invalid(SECRET)
-    advice = "use JSON types, a dataclass or a Pydantic model"
+    if codec := registered(type(value)):
+        return codec.encode(value)
+    advice = f"use JSON types, a dataclass or a Pydantic model, or {remedy(type(value))}"
     if inspect.isawaitable(value):
         advice = "await it first"
     elif isinstance(value, (Iterator, AsyncIterator)):

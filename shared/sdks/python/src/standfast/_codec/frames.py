@@ -6,12 +6,14 @@ import base64
 import json
 import sys
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from importlib import import_module
-from typing import Any
+from typing import Any, get_args
 
 from ..errors import CodecError
+from .encoding import Invalid, json_form
 
 STORED_BYTES_MAX = 10 << 20
 """After compression. As Base64, it has to fit in a step's output of 16 MiB."""
@@ -19,11 +21,20 @@ STORED_BYTES_MAX = 10 << 20
 _RAW_KINDS = "biufcmMSU"
 """The kinds of NumPy's types whose bytes are their whole value."""
 
+_PACKAGES = ("pandas", "numpy")
+
+PREFIXES = tuple(f"{it}." for it in _PACKAGES)
+"""They start the types in markers."""
+
 Convert = Callable[[Any], Any]
 
 
 def is_tabular(value: Any) -> bool:
-    return _package(value) in ("pandas", "numpy")
+    return is_tabular_class(type(value))
+
+
+def is_tabular_class(cls: type) -> bool:
+    return str(cls.__module__).partition(".")[0] in _PACKAGES
 
 
 def _package(value: Any) -> str:
@@ -31,21 +42,67 @@ def _package(value: Any) -> str:
 
 
 def pack_tabular(value: Any, write: Convert, read: Convert) -> str:
-    """`write` and `read` convert the Python objects in it."""
-    try:
-        data = zlib.compress(json.dumps(_describe(value, write)).encode(), 1)
+    """Returns a compressed form. `write` and `read` convert the Python objects in it."""
+    with _storing(value, CodecError):
+        data = zlib.compress(json.dumps(_describe(value, write, False)).encode(), 1)
         if len(data) > STORED_BYTES_MAX:
             raise CodecError(f"it exceeds {STORED_BYTES_MAX >> 20} MiB; keep it in a file")
         text = base64.b64encode(data).decode()
         _verify(value, unpack_tabular(text, read))
-    except Exception as error:
-        reason = " ".join(str(error).split())[:200]
-        raise CodecError(f"this {type(value).__name__} cannot be stored: {reason}") from error
     return text
 
 
 def unpack_tabular(text: str, read: Convert) -> Any:
     return _build(json.loads(zlib.decompress(base64.b64decode(text))), read)
+
+
+def readable(value: Any, write: Convert) -> tuple[str, Any]:
+    """Returns a marker's type, and JSON whose cells approvers can read and the server can mask."""
+    with _storing(value, Invalid):
+        [(kind, parts)] = _describe(value, write, True).items()
+    return f"{_package(value)}.{kind}", parts
+
+
+def pack_readable(value: Any, write: Convert, read: Convert) -> tuple[str, Any]:
+    name, parts = readable(value, write)
+    with _storing(value, Invalid):
+        _verify(value, unpack_readable(name, parts, read))
+    return name, parts
+
+
+def unpack_readable(name: str, parts: Any, read: Convert) -> Any:
+    try:
+        return _build({name.partition(".")[2]: parts}, read)
+    except Exception as error:
+        raise Invalid(f"cannot restore a {name}: {error}") from None
+
+
+def from_json(data: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
+    """Converts plain JSON to an annotated class. Its `arguments` may name the type of an array."""
+    np = sys.modules["numpy"]
+    value: Any = None
+    with suppress(Exception):
+        if cls is np.ndarray and type(data) is list:
+            named = get_args(arguments[-1]) if arguments else ()
+            value = np.array(data, next((it for it in named if it in np.sctypeDict.values()), None))
+        elif issubclass(cls, np.generic):
+            value = it if isinstance(it := np.array(data)[()], cls) else cls(data)
+        elif cls is not np.ndarray and type(data) in (list, dict):
+            value = cls(data)
+    # NumPy would truncate a fraction, or turn a number into a string.
+    is_exact = _package(value) == "numpy" and value.dtype.kind in "biuU"
+    if not isinstance(value, cls) or (is_exact and value.tolist() != data):
+        raise Invalid(f"expected the data of a {cls.__name__}")
+    return value
+
+
+@contextmanager
+def _storing(value: Any, refusal: type[Exception]) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        reason = " ".join(str(error).split())[:200]
+        raise refusal(f"this {type(value).__name__} cannot be stored: {reason}") from error
 
 
 def checksum(value: Any) -> int:
@@ -73,15 +130,43 @@ def _verify(value: Any, restored: Any) -> None:
         raise CodecError("its values would change")
 
 
-def _describe(value: Any, write: Convert) -> Any:
+def _describe(value: Any, write: Convert, is_readable: bool) -> Any:
     if type(value) in (str, int, float, bool, type(None)):
-        return value
+        try:
+            return json_form(value) if is_readable else value
+        except Invalid:
+            return {"python": write(value)}
     if type(value) is list:
-        return [_describe(it, write) for it in value]
+        return [_describe(it, write, is_readable) for it in value]
     if not is_tabular(value):
         return {"python": write(value)}
+    if is_readable and (cells := _readable_cells(value)) is not None:
+        kind = "array" if isinstance(value, sys.modules["numpy"].ndarray) else "scalar"
+        is_json = value.dtype.kind in "biumM"
+        return {f"{kind}[{value.dtype}]": cells if is_json else _describe(cells, write, True)}
     kind, *parts = _numpy_parts(value) if _package(value) == "numpy" else _pandas_parts(value)
-    return {kind: _describe(parts, write)}
+    parts = _describe(parts, write, is_readable)
+    if is_readable and kind == "DataFrame":  # `sensitive` finds a column by its name.
+        named = dict(zip(value.columns, parts[0], strict=True))
+        if len(named) == len(parts[0]) and all(type(it) is str for it in named):
+            parts[0] = {"columns": named}
+    return {kind: parts}
+
+
+def _readable_cells(value: Any) -> Any:
+    """Returns the cells of a NumPy value if they and its type restore it. `None` is NaN."""
+    np = sys.modules["numpy"]
+    if not (type(value) is np.ndarray or isinstance(value, np.generic)):
+        return None
+    array, dtype = np.asarray(value), value.dtype
+    if 0 in array.shape[:-1] or dtype.metadata:
+        return None
+    if dtype.kind == "f" and dtype.itemsize <= 8:
+        is_nan = np.isnan(array)
+        return (np.where(is_nan, None, array) if array.ndim and is_nan.any() else array).tolist()
+    if dtype.kind in "mM":
+        return array.astype(str if dtype.kind == "M" else "int64").tolist()
+    return array.tolist() if dtype.kind in "biuU" else None
 
 
 def _numpy_parts(value: Any) -> list[Any]:
@@ -152,7 +237,12 @@ def _build(stored: Any, read: Convert) -> Any:
     [(kind, parts)] = stored.items()
     if kind == "python":
         return read(parts)
+    if kind == "columns":
+        return [_build(it, read) for it in parts.values()]
     np = import_module("numpy")
+    if kind.endswith("]"):
+        array = np.array(_build(parts, read), kind.partition("[")[2][:-1])
+        return array[()] if kind.startswith("scalar") else array
     match built := [kind, *_build(parts, read)]:
         case "scalar", array:
             return array[()]

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import deque
 from collections.abc import Mapping, MappingView, Set, ValuesView
 from typing import Any
 
 from . import records
 from .annotations import PRIMITIVES, is_custom, is_record
+from .coded import is_coded, plain_value
 from .comparison import is_same
 from .encoding import Invalid, dumps, is_secret, json_form, set_order
+from .frames import readable
+from .registry import registered
 
 
 def identity_of(value: Any) -> Any:
@@ -24,6 +28,11 @@ def identity_of(value: Any) -> Any:
             return json_form(value)
         except Invalid:
             return str(value)
+    if registered(kind):
+        return identity_of(plain_value(value))
+    if is_coded(value):
+        with contextlib.suppress(Invalid):  # Its annotation has converted it.
+            return readable(value, identity_of)[1]
     if is_record(kind):
         return _record(value)
     if isinstance(value, Mapping):

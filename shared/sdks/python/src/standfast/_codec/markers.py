@@ -5,7 +5,7 @@ wrapped: `{"$python": "tuple", "$value": [1, 2]}`. A string is short for `{"type
 
 | Entry | Meaning |
 | --- | --- |
-| `type` | A member of the annotated union, a built-in type, or a class as `module:name` |
+| `type` | A member of the annotated union, a built-in type, a `module:class`, or a codec |
 | `unset` | JSON Pointers to the fields of a model that were not set explicitly |
 | `form` | The fields are a record's state, not its input: `validated` or `unvalidated` |
 | `fields` | The fields whose state differs from the model's visible JSON form |

@@ -6,6 +6,7 @@ from collections.abc import Set
 from typing import Any
 
 from . import records
+from .annotations import is_record
 from .encoding import SECRET, Invalid, is_secret, json_form, set_order
 from .markers import Channel, Marker
 
@@ -16,11 +17,15 @@ def checked_dump(model: Any) -> Any:
     """Returns the dump for a reader that will not rebuild the model."""
     dump = json_form(model)
     for part, data, pointer in records.align(model, dump):
-        if is_secret(part) and data and data in (_MASK, str(part)):
-            error = Invalid(SECRET)
+        try:
+            if is_secret(part) and data and data in (_MASK, str(part)):
+                raise Invalid(SECRET)
+            if records.is_model(type(part)):
+                records.require_loaded(part)
+        except Invalid as error:
             for key in reversed(pointer.split("/")[1:]):
                 error.within(int(key) if key.isdecimal() else key)
-            raise error
+            raise
         _sort(part, data)
     return dump
 
@@ -33,10 +38,14 @@ def tidy_dump(record: Any, channel: Channel) -> tuple[Any, Marker]:
     """
     try:
         dump = json_form(records.dump(record))
+        parts = list(records.align(record, dump))
+        for part, _, _ in parts:
+            if is_record(type(part)):
+                records.require_restorable(part)
     except Exception:
         return records.MISSING, {}
     unset = []
-    for part, data, pointer in records.align(record, dump):
+    for part, data, pointer in parts:
         _sort(part, data)
         if channel is not Channel.OUTPUT and isinstance(data, dict):
             for name in records.unset_of(part) & data.keys():

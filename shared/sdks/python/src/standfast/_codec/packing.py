@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 import dataclasses
-import math
 from collections import abc, defaultdict, deque
 from collections.abc import Iterator
 from datetime import datetime, time
 from enum import Enum
+from functools import partial
 from typing import Any, Literal, Union
 
 from typing_extensions import is_typeddict
@@ -22,9 +21,11 @@ from .annotations import (
     converts,
     entry_types,
     field_types,
+    has_codec,
     is_collection,
     is_custom,
     is_named_tuple,
+    is_opaque,
     is_open,
     is_pydantic,
     is_record,
@@ -32,28 +33,36 @@ from .annotations import (
     labelled_members,
     split,
 )
-from .classes import BUILT_IN_NAMES, class_name, is_nameable, survives_restart
+from .classes import BUILT_IN_NAMES, as_stable, class_name, is_nameable, late_class
+from .coded import is_coded, pack_coded, plain_value
 from .comparison import has_same_fields, is_same, lost_private
 from .decoding import FACTORIES, Decoder, concrete
 from .encoding import (
     DEPTH_MAX,
     SECRET,
     Invalid,
+    NotPlain,
     encode,
     is_secret,
     json_form,
     key_form,
+    plain_copy,
     set_order,
     simplify,
 )
+from .frames import is_tabular
+from .journals import is_old_journal
 from .markers import MARKER, Channel, Marker, mark, unmark, with_type
 from .matching import SEQUENCES, UNRELATED, accepts, rank
 from .model_dumps import checked_dump, tidy_dump
+from .registry import registered, remedy
 from .scalars import SCALARS, zone_of
 from .warnings import warn_once
 
 _FAILED: Any = object()
 """The result of a trial decoding that raised."""
+
+_REBUILT = (str, int, float, list, tuple, set, frozenset, dict)
 
 
 def pack(
@@ -74,32 +83,6 @@ class Stored:
     data: Any
 
 
-class _NotPlain(Exception):
-    pass
-
-
-def _plain_copy(value: Any, depth: int) -> Any:
-    """The fast path. It leaves every error, and so its path, to `Packer`."""
-    kind = type(value)
-    if kind is str:
-        return value if value.isascii() else json_form(value)
-    if kind is dict and depth and MARKER not in value:
-        fields = {}
-        for key, item in value.items():
-            if type(key) is not str or not (key.isascii() or json_form(key)):
-                raise _NotPlain
-            is_text = type(item) is str and item.isascii()
-            fields[key] = item if is_text else _plain_copy(item, depth - 1)
-        return fields
-    elif kind is list and depth:
-        return [_plain_copy(item, depth - 1) for item in value]
-    elif kind is bool or value is None or (kind is int and -(2**63) <= value < 2**64):
-        return value
-    elif kind is float and math.isfinite(value):
-        return value
-    raise _NotPlain
-
-
 class Packer:
     def __init__(self, channel: Channel, name: str, owner: str = "") -> None:
         self._channel, self._name, self._owner = channel, name, owner
@@ -107,6 +90,8 @@ class Packer:
         self.choices: list[str] = []
         #: False once a value was more than JSON.
         self.was_plain = True
+        #: Whether a value of NumPy or pandas was stored with its type.
+        self.has_tables = False
         self._parents: set[int] = set()
         self._mismatches = 0
         #: The innermost record that is being packed field by field.
@@ -118,8 +103,8 @@ class Packer:
         if self._channel is Channel.VERSION_1:
             return encode(value, self._name)
         if not converts(annotation):
-            with contextlib.suppress(_NotPlain, Invalid):
-                return _plain_copy(value, DEPTH_MAX)
+            with contextlib.suppress(NotPlain, Invalid):
+                return plain_copy(value, DEPTH_MAX)
         self.was_plain = False
         try:
             return self._pack(value, annotation)
@@ -182,6 +167,8 @@ class Packer:
                 return self._described(value)
             if cls is Union:
                 return self._union(value, annotation)
+            if cls in kind.__mro__ and (has_codec(cls) or is_record(kind)) and is_coded(value):
+                return self._coded(value, annotation)
             if accepts(shape, value):
                 return self._declared(value, annotation)
             return self._mismatched(value, annotation)
@@ -194,8 +181,9 @@ class Packer:
         try:
             return json_form(value)
         except Invalid:
-            # Pydantic would turn NaN into null. Elsewhere it is an error that callers expect.
-            if not self._is_in_model or type(value) is str:
+            if type(value) is str or not (
+                self._is_in_model if is_old_journal() else self._describes
+            ):
                 raise
             return mark(str(value), {"type": type(value).__name__, "text": True})
 
@@ -222,7 +210,31 @@ class Packer:
         self._mismatches += not is_instance
         if self._record and self._describes and not is_instance:
             return self._kept(value)
-        return self._container(value, shape, keeps_type=is_instance)
+        data = self._container(value, shape, keeps_type=is_instance, is_declared=True)
+        self._require_attributes(value, data, annotation)
+        return data
+
+    def _coded(self, value: Any, annotation: Any) -> Any:
+        """Other readers get the plain JSON form if the annotation restores the value from it."""
+        inner = Packer(Channel.CALL, self._name)
+        inner._parents = self._parents
+        read = partial(Decoder(Channel.CALL, self._name).decode, annotation=Any)
+        marked = partial(pack_coded, write=partial(inner._pack, annotation=Any), read=read)
+        data = marked(value)
+        self.has_tables |= is_tabular(value)
+        with contextlib.suppress(Invalid):
+            if self._channel is not Channel.CALL:
+                restored = self._trial(plain := json_form(plain_value(value)), annotation)
+                if type(restored) is type(value) and marked(restored) == data:
+                    return plain
+        return data
+
+    def _require_attributes(self, value: Any, data: Any, annotation: Any) -> None:
+        """An annotated subclass of a built-in type is rebuilt from its contents alone."""
+        kind, own = type(value), getattr(value, "__dict__", None)
+        if own and kind is split(annotation).cls and issubclass(kind, _REBUILT):
+            if not self._is_same(own, getattr(self._trial(data, annotation), "__dict__", None)):
+                _refuse(f"this {kind.__name__} would lose its attributes; {remedy(kind)}")
 
     def _leaf(self, value: Any, cls: type) -> Any:
         is_standard = issubclass(cls, (*SCALARS, str, int, float)) or hasattr(cls, "model_dump")
@@ -233,53 +245,65 @@ class Packer:
         if isinstance(value, time) or (isinstance(value, datetime) and self._describes):
             data = mark(data, zone_of(value))
         if isinstance(value, datetime) and value.tzinfo and not zone_of(value):
-            if value.tzinfo.utcoffset(None) is None:
-                self._warn(f"the zone of a {type(value.tzinfo).__name__}", "its offset", "ZoneInfo")
+            if self._describes and value.tzinfo.utcoffset(None) is None:
+                _refuse(
+                    f"the rules of a {type(value.tzinfo).__name__} time zone cannot be stored; "
+                    "convert the time with `astimezone`, to a `ZoneInfo` or `timezone.utc`"
+                )
         if cls not in BUILT_IN_NAMES and not self._is_same(value, self._trial(data, cls)):
             raise Invalid(
                 f"this {cls.__name__} cannot be restored from its JSON form; "
-                "use JSON types, a dataclass or a Pydantic model"
+                f"use JSON types, a dataclass or a Pydantic model, or {remedy(cls)}"
             )
+        if not is_nameable(cls):
+            self._require_attributes(value, data, cls)
         return data
 
-    def _warn(self, what: str, kept: str, instead: str) -> None:
-        warn_once(f"in `{self._name}`, {what} is stored only as {kept}; use {instead} instead")
-
-    def _described(self, value: Any) -> Any:
-        """Packs a value that has no annotation."""
+    def _described(self, value: Any, *, is_declared: bool = False) -> Any:
+        """Packs a value by its own type. With `is_declared`, its standard base class will do."""
         kind = type(value)
         if kind in PRIMITIVES:
             return self._primitive(value)
+        if is_coded(value):
+            if self._describes or self._channel is Channel.EXTERNAL:
+                return self._coded(value, Any if self._describes or registered(kind) else kind)
+            self._note_json_form(kind)
+            if registered(kind):
+                return self._pack(plain_value(value), Any)
         if is_nameable(kind):
-            if self._channel is Channel.EXTERNAL and is_record(kind):
-                return with_type(self._declared(value, kind), class_name(kind))
-            if not self._describes:
-                self._note_json_form(kind)
-            elif (stable := _as_stable(value)) is not None:
-                # The reader may not have created `Page[int]`, so the data must suit `Page`.
-                data = self._declared(stable, records.origin_of(type(stable)))
-                return with_type(data, class_name(type(stable)))
-            else:
-                warn_once(f"`{self._name}` keeps only the JSON form of {_late_class(kind)}")
-            if is_pydantic(kind) and not dataclasses.is_dataclass(kind):
-                return self._described(checked_dump(value))
-            if is_custom(kind) and not is_record(kind) and not isinstance(value, Enum):
-                return self._leaf(value, kind)
-            return self._described(simplify(value))
+            return self._nameable(value)
         if isinstance(value, (abc.Mapping, *SEQUENCES)):
             cls = dict if isinstance(value, abc.Mapping) else list
             if not self._describes and not isinstance(value, cls):
                 self._note_json_form(kind)
-            return self._container(value, Shape(cls), keeps_type=True)
+            return self._container(value, Shape(cls), keeps_type=True, is_declared=is_declared)
         base = next((cls for cls in kind.__mro__ if cls in BUILT_IN_NAMES), None)
         simple = simplify(value)
-        if base is not kind and self._describes:
-            self._warn(f"a {kind.__name__}", f"a {(base or type(simple)).__name__}", "that type")
-        elif not self._describes:
+        if not self._describes:
             self._note_json_form(kind)
+        elif base is not kind and not is_declared:
+            _refuse_conversion(kind, base or type(simple))
         if base is None or base in PRIMITIVES or not self._describes:
             return self._described(simple)
         return with_type(self._leaf(value, base), BUILT_IN_NAMES[base])
+
+    def _nameable(self, value: Any) -> Any:
+        kind = type(value)
+        if self._channel is Channel.EXTERNAL and is_record(kind):
+            return with_type(self._declared(value, kind), class_name(kind))
+        if not self._describes:
+            self._note_json_form(kind)
+        elif (stable := as_stable(value)) is not None:
+            # The reader may not have created `Page[int]`, so the data must suit `Page`.
+            data = self._declared(stable, records.origin_of(type(stable)))
+            return with_type(data, class_name(type(stable)))
+        else:
+            _refuse(f"a replay could not restore {late_class(kind)}")
+        if is_pydantic(kind) and not dataclasses.is_dataclass(kind):
+            return self._described(checked_dump(value))
+        if is_custom(kind) and not is_record(kind) and not isinstance(value, Enum):
+            return self._leaf(value, kind)
+        return self._described(simplify(value))
 
     def _note_json_form(self, kind: type) -> None:
         if self._owner and kind is not tuple:
@@ -288,9 +312,9 @@ class Packer:
                 "declares, so its readers get the JSON form; add the type to the annotation"
             )
 
-    def _kept(self, value: Any) -> Any:
+    def _kept(self, value: Any, *, is_declared: bool = False) -> Any:
         """Packs a value so that it keeps its type, whatever its annotation says."""
-        data = self._described(value)
+        data = self._described(value, is_declared=is_declared)
         if "type" in unmark(data)[1] or not self._describes:
             return data
         return with_type(data, "dict" if isinstance(value, abc.Mapping) else _json_class(data))
@@ -300,14 +324,16 @@ class Packer:
         is_subclass = isinstance(cls, type) and not is_typeddict(cls) and isinstance(value, cls)
         if is_subclass and is_record(kind) and not issubclass(cls, abc.Collection):
             return self._subclass(value, annotation)
-        if kind is cls and not is_collection(cls):  # Such as a NumPy array, which is not restored.
-            data = self._described(simple := simplify(value))
-            self._warn(f"a {kind.__name__}", f"a {type(simple).__name__}", "that type")
-            return data
+        if kind is cls and not is_collection(cls):
+            _refuse_conversion(kind, type(simple := simplify(value)))
+            return self._described(simple)
         self._mismatches += not is_subclass
         if self._describes and (is_subclass or self._is_in_model):
             is_plain = cls in (str, int, float) and kind is not bool and not is_nameable(kind)
-            return self._described(value) if is_subclass and is_plain else self._kept(value)
+            if is_subclass and is_plain:
+                return self._primitive(simplify(value))
+            is_standard = cls in BUILT_IN_NAMES or cls.__module__ == "collections.abc"
+            return self._kept(value, is_declared=is_subclass and is_standard)
         converter = Packer(Channel.OUTPUT, self._name)
         converter._parents = self._parents
         try:
@@ -326,19 +352,20 @@ class Packer:
         is_other_record = is_record(kind) and is_record(type(converted))
         is_changed = type(converted) is kind and isinstance(value, SCALARS)
         is_changed = is_changed and not self._is_same(value, converted)
+        is_changed |= is_opaque(cls) and not isinstance(converted, cls) and not is_old_journal()
         return self._kept(value) if self._record or is_other_record or is_changed else data
 
     def _subclass(self, value: Any, annotation: Any) -> Any:
-        cls, stable = split(annotation).cls, _as_stable(value, split(annotation).cls)
+        cls, stable = split(annotation).cls, as_stable(value, split(annotation).cls)
         if stable is None:
-            raise Invalid(f"a replay could not restore {_late_class(type(value))}")
+            raise Invalid(f"a replay could not restore {late_class(type(value))}")
         if (kind := type(stable)) is cls:
             return self._declared(stable, annotation)
         self.choices.append(kind.__name__)
         own = cls if cls is records.origin_of(kind) else kind
         return with_type(self._declared(stable, own), class_name(kind))
 
-    def _container(self, value: Any, shape: Shape, *, keeps_type: bool) -> Any:
+    def _container(self, value: Any, shape: Shape, *, keeps_type: bool, is_declared: bool) -> Any:
         kind, decoded = type(value), concrete(shape.cls)
         is_mapping = isinstance(value, abc.Mapping)
         body, marker = self._entries(value, shape) if is_mapping else self._items(value, shape)
@@ -349,12 +376,12 @@ class Packer:
         if isinstance(value, defaultdict):
             factory: Any = value.default_factory
             marker["factory"] = factory.__name__ if factory in FACTORIES.values() else "none"
-            if factory and marker["factory"] == "none":
-                self._warn("a defaultdict with a custom factory", "its items", "a dict")
+            if factory and marker["factory"] == "none" and (kind is decoded or not is_declared):
+                _refuse("the factory of this defaultdict cannot be stored; convert it with `dict`")
         if kind is not decoded:
             base = next((cls for cls in kind.__mro__ if cls in BUILT_IN_NAMES), decoded)
-            if base is not kind:
-                self._warn(f"a {kind.__name__}", f"a {base.__name__}", "that type")
+            if base is not kind and not is_declared:
+                _refuse_conversion(kind, base)
             if base is not decoded:
                 marker = {"type": BUILT_IN_NAMES[base], **marker}
         return mark(body, marker)
@@ -448,6 +475,7 @@ class Packer:
 
     def _pack_record(self, value: Any, annotation: Any) -> Any:
         shape = split(annotation)
+        records.require_restorable(value)
         with self._inside(shape.cls):
             if is_pydantic(shape.cls):
                 body, marker, rebuilt = self._model(value, annotation)
@@ -464,7 +492,7 @@ class Packer:
         types = field_types(shape.cls, shape.arguments)
         fields = records.fields_of(value)
         body = {k: self._child(v, types.get(k, Any), k) for k, v in fields.items()}
-        if _only_assigns(shape.cls) and not records.private_of(value):
+        if records.only_assigns(shape.cls) and not records.private_of(value):
             return body, {}, _FAILED
         try:
             decoded = self._decoder().fields(body, shape)
@@ -534,27 +562,16 @@ class Packer:
         return state, doubts
 
 
-def _as_stable(value: Any, declared: type | None = None) -> Any:
-    """Returns the value as an instance of a class that a replay can find, or `None`.
-
-    Some libraries return an instance of a subclass that they create, and that adds no field.
-    """
-    kind = type(value)
-    if survives_restart(kind):
-        return value
-    for base in kind.__mro__[1:] if is_record(kind) else ():
-        if is_record(base) and (base is declared or survives_restart(base)):
-            if records.field_names(base) == records.field_names(kind):
-                stable = copy.copy(value)
-                object.__setattr__(stable, "__class__", base)
-                return stable
-    return None
+def _refuse(problem: str) -> None:
+    """Returns only for an old journal, whose recorded calls have the converted value."""
+    if not is_old_journal():
+        raise Invalid(problem)
 
 
-def _late_class(cls: type) -> str:
-    return (
-        f"this {cls.__name__}, whose class did not exist when the worker started; name it in the "
-        "annotation or in `result_type`, or import or define it at module level"
+def _refuse_conversion(kind: type, base: type) -> None:
+    _refuse(
+        f"this {kind.__name__} would arrive as a {base.__name__}; "
+        f"convert it, annotate it as `{base.__name__}`, or {remedy(kind)}"
     )
 
 
@@ -570,13 +587,3 @@ def _changes(cls: type, dump: Any, state: dict[str, Any]) -> dict[str, Any]:
     """Returns the packed fields that a reader cannot take from the dump."""
     shown = () if records.is_root_model(cls) else set(_keys(dump)) & set(records.field_names(cls))
     return {k: v for k, v in state.items() if k not in shown or not is_same(v, dump[k])}
-
-
-def _only_assigns(cls: Any) -> bool:
-    """Whether a dataclass has the generated constructor, which only sets each field."""
-    is_generated = getattr(cls.__init__, "__code__", None) and cls.__init__.__code__.co_filename
-    has_hooks = hasattr(cls, "__post_init__") or (
-        cls.__setattr__ is not object.__setattr__ and not cls.__dataclass_params__.frozen
-    )
-    is_complete = len(cls.__dataclass_fields__) == len(dataclasses.fields(cls))
-    return is_generated == "<string>" and is_complete and not has_hooks

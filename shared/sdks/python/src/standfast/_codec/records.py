@@ -9,10 +9,13 @@ import inspect
 import json
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Set
+from types import MemberDescriptorType
 from typing import Any
 
 from .annotations import PRIMITIVES, cached, is_pydantic, is_record, pydantic_fields
 from .encoding import Invalid
+from .journals import is_old_journal
+from .registry import remedy
 
 MISSING: Any = dataclasses.MISSING
 
@@ -47,6 +50,45 @@ def fields_of(record: Any) -> dict[str, Any]:
         return {name: getattr(record, name) for name in field_names(cls) if hasattr(record, name)}
     fields = {name: vars(record)[name] for name in field_names(cls) if name in vars(record)}
     return fields | {name: it for name, it in extra_of(record).items() if name not in fields}
+
+
+def require_loaded(record: Any) -> None:
+    """Refuses a record that lacks a field for which its reader would get another value."""
+    cls = type(record)
+    for name in field_names(cls):
+        if name in vars(record) if is_model(cls) else hasattr(record, name):
+            continue
+        field = (pydantic_fields(cls) if is_pydantic(cls) else cls.__dataclass_fields__)[name]
+        has_default = default_of(cls, name) is not MISSING
+        has_factory = field.default_factory not in (None, MISSING)
+        if (has_default or has_factory or name in _descriptors(cls)) and not is_old_journal():
+            raise Invalid(
+                f"this field of {cls.__name__} is not loaded; load it first, as "
+                "`session.refresh(row)` does after a commit"
+            ).within(name)
+
+
+def require_restorable(record: Any) -> None:
+    """Also refuses a record whose class manages further state, such as an ORM's relationships."""
+    require_loaded(record)
+    cls = type(record)
+    if (others := _descriptors(cls).difference(field_names(cls))) and not is_old_journal():
+        raise Invalid(
+            f"this attribute of {cls.__name__} is not a field, so its value would be lost; "
+            f"use a model that has only fields, or {remedy(cls)}"
+        ).within(min(others))
+
+
+@cached
+def _descriptors(cls: type) -> frozenset[str]:
+    """Returns the public attributes that the class intercepts, other than computed ones."""
+    members = {name: it for base in reversed(cls.__mro__) for name, it in vars(base).items()}
+    return frozenset(
+        name
+        for name, it in members.items()
+        if inspect.isdatadescriptor(it) and not isinstance(it, (property, MemberDescriptorType))
+        if not name.startswith("_")
+    ).difference(getattr(cls, "model_computed_fields", ()))
 
 
 def extra_of(record: Any) -> dict[str, Any]:
@@ -245,3 +287,13 @@ def assign_private(record: Any, attributes: dict[str, Any]) -> None:
     for name, item in attributes.items():
         is_declared = name in getattr(type(record), "__private_attributes__", ())
         (record.__pydantic_private__ if is_declared else vars(record))[name] = item
+
+
+def only_assigns(cls: Any) -> bool:
+    """Whether a dataclass has the generated constructor, which only sets each field."""
+    is_generated = getattr(cls.__init__, "__code__", None) and cls.__init__.__code__.co_filename
+    has_hooks = hasattr(cls, "__post_init__") or (
+        cls.__setattr__ is not object.__setattr__ and not cls.__dataclass_params__.frozen
+    )
+    is_complete = len(cls.__dataclass_fields__) == len(dataclasses.fields(cls))
+    return is_generated == "<string>" and is_complete and not has_hooks

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from typing import Any
 
@@ -22,7 +23,9 @@ def salvage(value: Any, depth: int = DEPTH_MAX) -> Any:
         if not depth:
             return None
     if is_record(cls := type(value)):
-        fields = {k: getattr(value, k, None) for k in records.field_names(cls)}
+        fields = dict.fromkeys(records.field_names(cls))
+        with contextlib.suppress(Exception):  # Reading a field that is not loaded may raise.
+            fields |= records.fields_of(value)
         value = {k: v for k, v in fields.items() if not records.is_excluded(cls, k)}
     if isinstance(value, Mapping):
         return encode({k: salvage(v, depth - 1) for k, v in value.items()}, "receipt", lossy=True)

@@ -25,6 +25,7 @@ from .annotations import (
     split,
 )
 from .encoding import json_form
+from .registry import registered
 from .scalars import SCALARS
 
 # In order, because `bool` is an `int`.
@@ -38,7 +39,7 @@ def json_schema(annotation: Any, depth: int = DEPTH_MAX) -> dict[str, Any]:
     """Returns a schema that rejects only what does not fit. `type` lists every accepted type."""
     shape = split(annotation)
     cls = shape.cls
-    if is_open(cls) or not depth:
+    if is_open(cls) or not depth or (isinstance(cls, type) and registered(cls)):
         return {}
     if cls is Union:
         options = [json_schema(member, depth) for member in shape.arguments]

@@ -71,7 +71,7 @@ def rebuild_error(stored: Json) -> Exception | None:
     return error
 
 
-def is_read_only(error: Exception, name: str) -> bool:
+def is_read_only(error: BaseException, name: str) -> bool:
     is_group = any(it.__name__ == "BaseExceptionGroup" for it in type(error).__mro__)
     return is_group and name in ("message", "exceptions")
 

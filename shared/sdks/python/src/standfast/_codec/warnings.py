@@ -1,4 +1,4 @@
-"""Reports conversions that released programs rely on, and that therefore cannot be errors."""
+"""Reports what stored data and released programs rely on, and therefore cannot be an error."""
 
 from __future__ import annotations
 
