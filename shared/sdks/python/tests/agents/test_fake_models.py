@@ -5,10 +5,11 @@ from typing import Any
 import pydantic_ai
 import pytest
 from langchain_core.language_models import FakeListChatModel, GenericFakeChatModel
+from langchain_core.messages import AIMessage
 
 from standfast import App
 from standfast.langgraph import durable
-from standfast.testing import run_task
+from standfast.testing import crash_test, run_task
 from world import World
 
 LEASE = {"limits": {"usd": 1}}
@@ -52,3 +53,22 @@ def test_a_native_event_stream_does_not_bypass_the_step() -> None:
     assert run_task(App().task(main)).output == "Hi"
     with pytest.raises(ConnectionError):
         main()
+
+
+def test_the_text_of_a_message_is_a_result_and_an_argument() -> None:
+    app = App()
+
+    @app.step
+    async def shout(text: Any) -> Any:
+        return AIMessage(text.upper()).text
+
+    @app.task
+    async def annotated() -> str:
+        return AIMessage("b").text
+
+    @app.task
+    async def reply() -> Any:
+        return AIMessage(await shout(AIMessage("a").text) + await annotated()).text
+
+    output = crash_test(reply).output
+    assert (type(output), output) == (str, "Ab")

@@ -10,10 +10,16 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from langchain_core.messages import BaseMessage, convert_to_messages
+from langchain_core.messages.base import TextAccessor
 from langgraph.graph import add_messages
 from langgraph.types import Command, Overwrite
 
+from .._codec.registry import Codec, codecs
+
 _ROOT = "__root__"
+
+# A message's `text` has this subclass of `str`, and is what most agents return.
+codecs.setdefault(TextAccessor, Codec(TextAccessor, str.__str__, TextAccessor))
 
 
 def message_keys(channels: Mapping[str, Any]) -> list[str]:
