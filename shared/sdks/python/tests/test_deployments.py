@@ -253,7 +253,7 @@ class Deployments(FunctionTest):
                 message = self.mismatch(handle)
                 self.assertIn(difference, message)
                 self.assertIn("`editable`, or run `standfast answer keep --waiting", message)
-                self.assertEqual(self.kept(handle), [])
+                self.assertNotIn("v2", [build for build, *_ in self.ran])
 
     def test_editable_is_refused_where_it_cannot_apply(self) -> None:
         async def ask(prompt: str) -> None: ...
