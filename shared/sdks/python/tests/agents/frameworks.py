@@ -54,7 +54,8 @@ class Spec:
 
 def client(url: str) -> openai.AsyncOpenAI:
     http = openai.DefaultAsyncHttpxClient(verify=_TLS, trust_env=False)
-    return openai.AsyncOpenAI(base_url=url, api_key="unused", http_client=http)
+    # A worker that runs many cases on a busy machine can miss the default of 5 s for connecting.
+    return openai.AsyncOpenAI(base_url=url, api_key="unused", http_client=http, timeout=600)
 
 
 def pydantic_model(url: str, name: str = MODEL, *, responses_api: bool = False) -> Any:
