@@ -171,7 +171,7 @@ fn a_rewound_and_stopped_task_stays_stopped() {
 
 #[test]
 fn a_rewind_while_a_child_task_ends_upholds_invariants() {
-    check(scenarios::rewound_family, 81_367);
+    check(scenarios::rewound_family, 82_591);
 }
 
 #[test]
