@@ -21,7 +21,7 @@ pub fn time(text: &str) -> Result<String, &'static str> {
 
 /// Parses the JSON value of a flag as strictly as a plan.
 pub fn json(flag: &str, text: &str) -> Result<Value, CliError> {
-    json::read(text.as_bytes(), JsonLimits::OUTPUT_INLINE).map_err(|faults| {
+    json::read(text.as_bytes(), JsonLimits::VALUE).map_err(|faults| {
         let faults = faults.into_iter().map(|fault| (fault.pointer, fault.message));
         CliError::usage(format!("invalid JSON in --{flag}")).with_faults(faults)
     })

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
-use standfast_domain::json::PLAN_BYTES_MAX;
+use standfast_domain::json::VALUE_BYTES_MAX;
 use standfast_domain::plan::Fault;
 use standfast_domain::rules::permissions::Permission;
 use standfast_domain::state::ceiling::Ceiling;
@@ -456,9 +456,7 @@ fn header<'d>(delivery: &'d Delivery, name: &str) -> Option<&'d str> {
 
 /// Reads a message's body.
 fn body(delivery: &Delivery) -> Result<Value, IntakeError> {
-    let bytes_max =
-        if delivery.routing_key == TRIGGER { triggers::EVENT_BYTES_MAX } else { PLAN_BYTES_MAX };
-    decode_body(&delivery.body, bytes_max).map_err(|error| match error {
+    decode_body(&delivery.body, VALUE_BYTES_MAX).map_err(|error| match error {
         RequestError::Invalid(faults) => {
             refused_with_faults(ProblemKind::InvalidJson, "the body is not valid JSON", faults)
         }

@@ -118,7 +118,7 @@ fn value(text: &str, types: &[&str]) -> Result<Value, String> {
     };
     let accepts = |name: &str| types.is_empty() || types.contains(&name);
     let accepts_number = accepts("number") || accepts("integer");
-    match json::read(json.as_bytes(), JsonLimits::PLAN) {
+    match json::read(json.as_bytes(), JsonLimits::VALUE) {
         // With a string as the alternative, a spelling that JSON would not preserve is ambiguous:
         // `1.10` may be a price or a version.
         Ok(value)

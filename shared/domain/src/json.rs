@@ -13,6 +13,9 @@ use crate::plan::faults::{FaultCollector, push_token, quoted};
 
 /// The maximum size of a plan. It fits 10,000 short steps and parses in milliseconds.
 pub const PLAN_BYTES_MAX: usize = 1024 * 1024;
+/// The maximum size of a value that enters a task, such as an input or a signal. It is that of a
+/// step's result, so that code can pass any result on.
+pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum nesting depth: far more than real documents need, and far from overflowing the
 /// stack.
 pub const DEPTH_MAX: usize = 64;
@@ -30,9 +33,13 @@ pub struct JsonLimits {
 }
 
 impl JsonLimits {
-    pub const PLAN: Self = Self { bytes_max: PLAN_BYTES_MAX, depth_max: DEPTH_MAX };
-    pub const OUTPUT_INLINE: Self =
-        Self { bytes_max: OUTPUT_INLINE_BYTES_MAX, depth_max: DEPTH_MAX };
+    pub const VALUE: Self = Self { bytes_max: VALUE_BYTES_MAX, depth_max: DEPTH_MAX };
+}
+
+/// Returns the size of a value as JSON if it is too large to store inline, and otherwise 0.
+pub fn large_bytes(value: &Value) -> u64 {
+    let bytes = value.to_string().len();
+    if bytes > OUTPUT_INLINE_BYTES_MAX { bytes as u64 } else { 0 }
 }
 
 /// Parses JSON (RFC 8259) strictly.

@@ -5,6 +5,7 @@
 
 mod conversations;
 mod draft;
+mod payloads;
 pub mod queries;
 mod rewinds;
 mod sending;

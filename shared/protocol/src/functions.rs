@@ -38,6 +38,13 @@ pub struct SyncRequest {
     /// Keeps the function on the build that makes its first call.
     #[serde(default, skip_serializing_if = "is_false")]
     pub pinned: bool,
+    /// The time that the code read before its first result, in milliseconds since the Unix epoch.
+    /// It is stored with the function's first call, and requires `seed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at_ms: Option<i64>,
+    /// The secret from which the code's random numbers are derived. At most 64 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<String>,
     /// New calls, in the order in which the code made them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<FunctionCall>,
@@ -206,6 +213,12 @@ pub struct SyncResponse {
     /// The version of the replay rules that recorded the journal, or the request's if it is empty.
     #[serde(default)]
     pub runtime: u32,
+    /// The `started_at_ms` that was stored with the function's first call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at_ms: Option<i64>,
+    /// The `seed` that was stored with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<String>,
     /// The number of entries that an earlier attempt is known to have passed to the code.
     #[serde(default)]
     pub delivered: u32,
@@ -279,6 +292,9 @@ pub struct JournalEntry {
     /// Whether the code may receive the result although the call's arguments have changed.
     #[serde(default, skip_serializing_if = "is_false")]
     pub may_differ: bool,
+    /// When the call settled, in milliseconds since the Unix epoch. A fork keeps this time.
+    #[serde(default)]
+    pub at_ms: i64,
     /// When the signal that the call received arrived, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal_at_ms: Option<i64>,
@@ -344,6 +360,12 @@ pub struct JournalPage {
     /// The version of the replay rules that recorded the journal.
     #[serde(default)]
     pub runtime: u32,
+    /// The `started_at_ms` that was stored with the function's first call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at_ms: Option<i64>,
+    /// The `seed` that was stored with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<String>,
     /// The task's tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,

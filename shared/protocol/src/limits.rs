@@ -1,7 +1,11 @@
 //! Protocol limits. When a request is rejected for exceeding one, the error names the limit.
 
-/// Maximum plan size in bytes: enough for 10,000 short steps.
+/// Maximum plan size in bytes, without its input: enough for 10,000 short steps.
 pub const PLAN_BYTES_MAX: usize = 1 << 20;
+/// Maximum size in bytes of a value that enters a task, such as an input, a signal or a message.
+pub const VALUE_BYTES_MAX: usize = 16 << 20;
+/// Maximum size in bytes of a request with such a value, a plan and their envelope.
+pub const VALUE_REQUEST_BYTES_MAX: usize = 18 << 20;
 /// Maximum size in bytes of a request without a plan, output or artifact.
 pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Maximum completion size in bytes: a 16 MiB output plus added steps. Use artifacts for more.
@@ -53,7 +57,7 @@ pub const ARTIFACTS_PUT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Maximum tasks per batch submission or result request, which keeps each request short.
 pub const BATCH_TASKS_MAX: usize = 1_000;
 /// Maximum size in bytes of a batch submission, which the API holds in memory.
-pub const BATCH_BYTES_MAX: usize = 16 << 20;
+pub const BATCH_BYTES_MAX: usize = VALUE_REQUEST_BYTES_MAX;
 /// Maximum WebSocket frame size in bytes: enough for the largest completion or claim.
 pub const FRAME_BYTES_MAX: usize = 32 << 20;
 /// Bytes of a schedule's or trigger's definition.

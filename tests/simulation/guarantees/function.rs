@@ -128,6 +128,7 @@ impl<'a> Function<'a> {
             recorded: 0,
             sdk: SdkSupport {
                 pins: false,
+                start: None,
                 runtime: Runtime(2),
                 cleanup: Some(vec![HandlerName::new("tidy").unwrap()]),
             },

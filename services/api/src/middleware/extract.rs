@@ -25,9 +25,8 @@ use crate::views::error_details::fault_views;
 
 /// How long a body may take to arrive: a plan over a slow line, not a connection held open.
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
-/// The body limit of requests that carry a value with a smaller limit of its own. It leaves room
-/// for the envelope and for JSON escapes, which take up to six bytes per character.
-pub(crate) const VALUE_BODY_BYTES_MAX: usize = 2 << 20;
+/// The body limit of requests that carry a value, which has a limit of its own.
+pub(crate) const VALUE_BODY_BYTES_MAX: usize = standfast_protocol::limits::VALUE_REQUEST_BYTES_MAX;
 /// Levels that a request may wrap around a value of its own depth.
 const ENVELOPE_DEPTH: usize = 4;
 

@@ -8,7 +8,7 @@ use axum::http::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 use standfast_domain::callback_urls::CALLBACK_PREFIX;
 use standfast_domain::ids::{Principal, StepId, TaskId};
-use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
+use standfast_domain::json::VALUE_BYTES_MAX;
 use standfast_domain::rules::{CallbackId, Command};
 use standfast_domain::time::Time;
 use standfast_protocol::paths;
@@ -50,7 +50,7 @@ pub(crate) async fn call(
 ) -> Result<Json<Value>, ApiError> {
     let id = api.tokens().open::<CallbackId>(CALLBACK_PREFIX, path.name()).await?;
     let id = id.ok_or_else(|| ApiError::not_found("unknown callback"))?;
-    let body = read(&headers, &extract::bytes(&headers, body, OUTPUT_INLINE_BYTES_MAX).await?)?;
+    let body = read(&headers, &extract::bytes(&headers, body, VALUE_BYTES_MAX).await?)?;
     extract::check_depth(&body, "")?;
     let actor = Principal::new("service:callback").expect("a valid principal");
     match api.engine().execute(&id.task.clone(), Command::Callback(id, body), actor, vec![]).await {
@@ -64,7 +64,7 @@ pub(crate) async fn call(
 
 fn read(headers: &HeaderMap, bytes: &[u8]) -> Result<Value, ApiError> {
     let kind = headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default();
-    let parsed = extract::parse_strict(bytes, OUTPUT_INLINE_BYTES_MAX);
+    let parsed = extract::parse_strict(bytes, VALUE_BYTES_MAX);
     // `curl -d` labels JSON as a form.
     let is_json =
         kind.contains("json") || parsed.as_ref().is_ok_and(|it| it.is_object() || it.is_array());

@@ -153,8 +153,7 @@ pub(crate) async fn messages(
         .transpose()?;
     loop {
         let found = find(&api, &of).await?;
-        let from = query.from.unwrap_or(found.mailbox.next.saturating_sub(count));
-        let messages = found.messages(api.engine(), from, count).await?;
+        let messages = found.messages(api.engine(), query.from, count).await?;
         if messages.first().is_some_and(|(_, it)| it.status == MessageStatus::Waiting)
             && let Some(wait) = &mut wait
             && wait.next_change(&api, &of.id).await

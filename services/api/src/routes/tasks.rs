@@ -10,7 +10,6 @@ use axum::http::header::LOCATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::Value;
-use standfast_domain::json::PLAN_BYTES_MAX;
 use standfast_engine::commands::submission;
 use standfast_engine::commands::submitter::SubmittedTask;
 use standfast_engine::commands::task_control::set_task_paused;
@@ -29,9 +28,6 @@ use crate::middleware::extract::{self, check_note};
 use crate::middleware::problems::ApiError;
 use crate::{Api, views};
 
-/// The largest submission: a plan and its envelope.
-pub(crate) const SUBMISSION_BYTES_MAX: usize = PLAN_BYTES_MAX + 16 * 1024;
-
 /// Submits a task.
 ///
 /// The body is a plan, optionally in an envelope. The same principal, idempotency key and body
@@ -49,24 +45,22 @@ pub(crate) async fn submit(
     body: Body,
 ) -> Result<Response, ApiError> {
     extract::require_media_type(&headers, JSON)?;
-    let bytes = extract::bytes(&headers, body, SUBMISSION_BYTES_MAX).await?;
+    let bytes = extract::bytes(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
     let request: SubmitRequest =
         extract::read_request(extract::parse_strict(&bytes, bytes.len())?)?;
     let mut item = BatchItem::default();
     (item.plan, item.plan_dir) = (request.plan, request.plan_dir);
     item.idempotency_key = header_key(&headers, &item.plan)?;
-    Ok(located(submit_one(&api, &caller, &headers, item, bytes.len()).await?))
+    Ok(located(submit_one(&api, &caller, &headers, item).await?))
 }
 
-/// Validates and submits one task, whose request had `bytes` bytes.
+/// Validates and submits one task.
 pub(crate) async fn submit_one(
     api: &Api,
     caller: &Caller,
     headers: &HeaderMap,
     item: BatchItem,
-    bytes: usize,
 ) -> Result<SubmitResponse, ApiError> {
-    check_plan_size(&item.plan, bytes)?;
     extract::check_depth(&item.plan, "")?;
 
     let traceparent = headers.get(TRACEPARENT).and_then(|value| value.to_str().ok());
@@ -88,18 +82,6 @@ fn submitted_task(SubmittedTask { id, created, state }: SubmittedTask) -> Submit
 fn located(submitted: SubmitResponse) -> Response {
     let status = if submitted.created { StatusCode::CREATED } else { StatusCode::OK };
     (status, [(LOCATION, submitted.url.clone())], Json(submitted)).into_response()
-}
-
-fn check_plan_size(plan: &Value, body_bytes: usize) -> Result<(), ApiError> {
-    if body_bytes <= PLAN_BYTES_MAX {
-        return Ok(());
-    }
-    let length = serde_json::to_vec(plan).map_or(body_bytes, |bytes| bytes.len());
-    if length <= PLAN_BYTES_MAX {
-        return Ok(());
-    }
-    let detail = format!("the plan has {length} bytes, and the limit is {PLAN_BYTES_MAX}");
-    Err(ApiError::new(ProblemKind::TooLarge, detail))
 }
 
 /// Reads the `Idempotency-Key` header, which must match the plan's key if both are set.

@@ -1,7 +1,7 @@
 //! Requests reach their documented sizes, and accept the text that people type.
 
 use serde_json::{Value, json};
-use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
+use standfast_domain::json::VALUE_BYTES_MAX;
 use standfast_domain::plan::read::GOAL_BYTES_MAX;
 
 use super::{TestApi, chain, claim_path, holder, request};
@@ -23,27 +23,27 @@ async fn an_amended_goal_can_be_as_long_as_a_submitted_one() {
 }
 
 #[tokio::test]
-async fn a_signal_payload_can_have_64_kib() {
+async fn a_signal_payload_can_be_as_large_as_a_result() {
     let world = TestApi::open().await;
     let step = json!({ "id": "a", "uses": "signal", "with": { "name": "paid" } });
     let task = world.submit(&json!({ "kind": "test", "steps": [step] })).await;
     let path = format!("/v1/tasks/{task}/signals");
     let signal = |bytes| json!({ "name": "paid", "payload": json_of_size(bytes) });
-    let rejected = world.post(&path, &signal(64 * 1024 + 1)).await;
+    let rejected = world.post(&path, &signal(VALUE_BYTES_MAX + 1)).await;
     assert_eq!(rejected.json()["errors"][0]["pointer"], "/payload");
-    assert_eq!(world.post(&path, &signal(64 * 1024)).await.json()["became"], "taken");
+    assert_eq!(world.post(&path, &signal(VALUE_BYTES_MAX)).await.json()["became"], "taken");
 }
 
 #[tokio::test]
-async fn a_corrected_output_can_be_as_large_as_an_inline_output() {
+async fn a_corrected_output_can_be_as_large_as_a_result() {
     let world = TestApi::open().await;
     let task = format!("/v1/tasks/{}", world.submit(&chain(&["a", "b"])).await);
     world.complete(&world.claim().await, json!({ "status": "succeeded" })).await;
     let correction = |bytes| json!({ "output": { "step": "a", "value": json_of_size(bytes) } });
     let preview = format!("{task}/rewind/plan");
-    let rejected = world.post(&preview, &correction(OUTPUT_INLINE_BYTES_MAX + 1)).await;
+    let rejected = world.post(&preview, &correction(VALUE_BYTES_MAX + 1)).await;
     assert_eq!(rejected.json()["errors"][0]["pointer"], "/output/value");
-    let mut body = correction(OUTPUT_INLINE_BYTES_MAX);
+    let mut body = correction(VALUE_BYTES_MAX);
     body["digest"] = world.post(&preview, &body).await.json()["digest"].take();
     assert_eq!(world.post(&format!("{task}/rewind"), &body).await.status, 200);
     assert!(

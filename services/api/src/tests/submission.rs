@@ -107,7 +107,7 @@ async fn a_body_has_limits_and_a_type() {
     let world = TestApi::open().await;
     let plan = chain(&["a"]).to_string();
     for (headers, body, status) in [
-        (&[JSON][..], "x".repeat(2 << 20), 413),
+        (&[JSON][..], "x".repeat(19 << 20), 413),
         (&[][..], plan.clone(), 415),
         (&[("content-type", "text/plain")][..], plan.clone(), 415),
         (&[("content-type", "application/x-www-form-urlencoded")][..], plan, 415),
@@ -121,19 +121,31 @@ async fn a_body_has_limits_and_a_type() {
 }
 
 #[tokio::test]
-async fn a_plan_is_measured_without_its_envelope() {
+async fn a_plan_and_its_input_are_measured_separately_and_without_their_envelope() {
+    use standfast_domain::json::{PLAN_BYTES_MAX, VALUE_BYTES_MAX};
     let world = TestApi::open().await;
     let padded = |bytes: usize| {
         let mut plan = chain(&["a"]);
-        let frame = plan.to_string().len() + r#","input":{"x":""}"#.len();
-        plan["input"] = json!({"x": "x".repeat(bytes - frame)});
+        plan["steps"][0]["with"] = json!({"x": ""});
+        let frame = plan.to_string().len();
+        plan["steps"][0]["with"]["x"] = "x".repeat(bytes - frame).into();
         assert_eq!(plan.to_string().len(), bytes);
         plan
     };
-    let max = standfast_domain::json::PLAN_BYTES_MAX;
-    assert_eq!(world.post("/v1/tasks", &json!({"plan": padded(max)})).await.status, 201);
-    assert_eq!(world.post("/v1/tasks", &json!({"plan": padded(max + 1)})).await.status, 413);
-    assert_eq!(world.post("/v1/tasks", &padded(max + 1)).await.status, 413);
+    let with_input = |bytes: usize| {
+        let mut plan = chain(&["a"]);
+        plan["input"] = json!({"x": "x".repeat(bytes - r#"{"x":""}"#.len())});
+        plan
+    };
+    for (body, status) in [
+        (json!({"plan": padded(PLAN_BYTES_MAX)}), 201),
+        (json!({"plan": padded(PLAN_BYTES_MAX + 1)}), 413),
+        (padded(PLAN_BYTES_MAX + 1), 413),
+        (with_input(VALUE_BYTES_MAX), 201),
+        (with_input(VALUE_BYTES_MAX + 1), 413),
+    ] {
+        assert_eq!(world.post("/v1/tasks", &body).await.status, status);
+    }
 }
 
 #[tokio::test]

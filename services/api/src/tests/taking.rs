@@ -35,7 +35,7 @@ async fn a_person_takes_a_step_from_its_worker_and_settles_it() {
     let path = format!("/v1/claims/{task}/pay/heartbeat");
     let beaten = people.send("own", "POST", &path, &beat).await;
     assert!(beaten.status == 409 || beaten.json()["cancel"] != Value::Null, "{}", beaten.json());
-    let large = json!({ "answer": "respond", "input": "x".repeat(300_000) });
+    let large = json!({ "answer": "respond", "input": "x".repeat(16 << 20) });
     assert_eq!(people.answer("own", &task, &large).await.status, 422, "as for a handler");
     let done = json!({ "answer": "respond", "input": { "by": "hand" } });
     assert_eq!(people.answer("own", &task, &done).await.status, 200);

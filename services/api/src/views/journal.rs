@@ -30,6 +30,7 @@ pub(crate) fn entry(stored: Stored<Value>, reader: Option<&Build>) -> JournalEnt
     let mut entry = JournalEntry::default();
     (entry.step, entry.fingerprint) = (stored.step.to_string(), stored.fingerprint);
     (entry.hint, entry.signal_at_ms) = (stored.hint, stored.signal_at.map(|at| at.0));
+    entry.at_ms = stored.at.0;
     entry.other_build = other_build(&stored.build, reader);
     entry.may_differ = stored.may_differ && entry.other_build.is_some();
     match stored.result {

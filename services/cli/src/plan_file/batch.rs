@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use serde_json::value::RawValue;
-use standfast_domain::json::{self, JsonLimits, PLAN_BYTES_MAX};
+use standfast_domain::json::{self, JsonLimits};
 use standfast_domain::plan::Fault;
 use standfast_protocol::batches::BatchItem;
 
@@ -79,7 +79,7 @@ fn json_documents(text: &str, is_batch: bool) -> Result<Vec<Value>, Vec<String>>
         && count == 1
         && text.starts_with('{')
         && !text.contains("\n{")
-        && text.len() <= PLAN_BYTES_MAX;
+        && text.len() <= super::FILE_BYTES_MAX;
     if errors.is_empty() || is_one_plan { Ok(documents) } else { Err(errors) }
 }
 
@@ -90,7 +90,7 @@ fn yaml_documents(
     warnings: &mut Vec<Fault>,
 ) -> Result<Vec<Value>, Vec<String>> {
     yaml::read_all(text, warnings).or_else(|error| match error {
-        _ if !is_batch && text.len() <= PLAN_BYTES_MAX => Ok(Vec::new()),
+        _ if !is_batch && text.len() <= super::FILE_BYTES_MAX => Ok(Vec::new()),
         YamlError::Syntax(message) => Err(vec![format!("invalid YAML: {message}")]),
         YamlError::Values(faults) => Err(describe(faults).collect()),
     })

@@ -83,7 +83,7 @@ fn input_assignment(text: &str, current: &Value) -> Result<(String, Value), CliE
         }
         Some((name, value)) if current[name].is_string() => {
             let quoted =
-                json::read(value.as_bytes(), JsonLimits::PLAN).ok().filter(Value::is_string);
+                json::read(value.as_bytes(), JsonLimits::VALUE).ok().filter(Value::is_string);
             Ok((name.to_owned(), quoted.unwrap_or_else(|| value.into())))
         }
         _ => assignment("input", text),
@@ -100,7 +100,7 @@ pub fn assignment(flag: &str, text: &str) -> Result<(String, Value), CliError> {
 
 /// Parses a value as JSON, falling back to a string, as for `[draft] notes`.
 fn read(flag: &str, name: &str, value: &str) -> Result<Value, CliError> {
-    let faults = match json::read(value.as_bytes(), JsonLimits::PLAN) {
+    let faults = match json::read(value.as_bytes(), JsonLimits::VALUE) {
         Ok(value) => return Ok(value),
         Err(faults) => faults,
     };

@@ -12,14 +12,18 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::Value;
-use standfast_domain::json::{self, DEPTH_MAX, JsonLimits, PLAN_BYTES_MAX};
+use standfast_domain::json::{self, DEPTH_MAX, JsonLimits};
 use standfast_domain::plan::Fault;
+use standfast_engine::commands::submission;
 use standfast_protocol::batches::BatchItem;
+use standfast_protocol::limits::VALUE_REQUEST_BYTES_MAX;
 
 use crate::failure::CliError;
 
 /// The file name that means standard input.
 const STANDARD_INPUT: &str = "-";
+/// The maximum size of a file with one plan and its input.
+const FILE_BYTES_MAX: usize = VALUE_REQUEST_BYTES_MAX;
 
 /// A plan file and its input overrides.
 #[derive(Args, Clone, Debug)]
@@ -126,14 +130,16 @@ impl PlanArgs {
 
 /// Reads a plan's file and sets its inputs.
 pub fn read(file: &Path, inputs: &InputArgs) -> Result<PlanFile, CliError> {
-    single(file, &contents("the plan", file, PLAN_BYTES_MAX)?, inputs)
+    single(file, &contents("the plan", file, FILE_BYTES_MAX)?, inputs)
 }
 
 fn single(file: &Path, text: &str, inputs: &InputArgs) -> Result<PlanFile, CliError> {
-    check_size("the plan", file, text.len(), PLAN_BYTES_MAX)?;
+    check_size("the plan", file, text.len(), FILE_BYTES_MAX)?;
     let mut warnings = Vec::new();
     let mut plan = parse("the plan", file, text, &mut warnings)?;
     inputs::set(&mut plan, &inputs.inputs)?;
+    submission::check_size(&plan)
+        .map_err(|error| CliError::new(format!("{} is too large: {error}", file.display())))?;
     Ok(PlanFile { plan, dir: directory(file)?, warnings })
 }
 
@@ -150,7 +156,7 @@ fn directory(file: &Path) -> Result<String, CliError> {
 pub fn read_value(file: &Path) -> Result<Value, CliError> {
     let mut warnings = Vec::new();
     let value =
-        parse("the file", file, &contents("the file", file, PLAN_BYTES_MAX)?, &mut warnings)?;
+        parse("the file", file, &contents("the file", file, FILE_BYTES_MAX)?, &mut warnings)?;
     for Fault { pointer, message } in warnings {
         crate::output::note(&crate::text::plain(&format!("warning: {pointer}: {message}")));
     }
@@ -193,7 +199,8 @@ fn parse(
         CliError::new(format!("{what} {} has {count}", file.display())).with_faults(faults)
     };
     if is_json(file, text.as_bytes()) {
-        let value = json::read(text.as_bytes(), JsonLimits::PLAN).map_err(faulty)?;
+        let limits = JsonLimits { bytes_max: FILE_BYTES_MAX, depth_max: DEPTH_MAX };
+        let value = json::read(text.as_bytes(), limits).map_err(faulty)?;
         return Ok(literals::preserve_json(text, value));
     }
     let value = yaml::read(text, warnings).map_err(|error| match error {
@@ -284,8 +291,17 @@ mod tests {
         }
         let missing = read(Path::new("/nowhere/plan"), &InputArgs { inputs: Vec::new() });
         assert!(missing.unwrap_err().message.contains("/nowhere/plan"));
-        let large = "#".repeat(PLAN_BYTES_MAX + 1);
+        let large = "#".repeat(FILE_BYTES_MAX + 1);
         let failure = read_text("plan.yaml", &large, &[]).unwrap_err();
-        assert!(failure.message.contains("at most 1048576"), "{}", failure.message);
+        assert!(failure.message.contains("at most 18874368"), "{}", failure.message);
+    }
+
+    #[test]
+    fn an_input_may_be_larger_than_its_plan() {
+        let text = "x".repeat(2 << 20);
+        let plan = |field| format!(r#"{{"function": "a", "{field}": {{"text": "{text}"}}}}"#);
+        assert!(read_text("plan.json", &plan("input"), &[]).is_ok());
+        let failure = read_text("plan.json", &plan("labels"), &[]).unwrap_err();
+        assert!(failure.message.contains("the limit is 1048576"), "{}", failure.message);
     }
 }

@@ -135,7 +135,7 @@ fn read_line(prompt: &str) -> Result<Option<String>, CliError> {
 /// Reads strict JSON. Prints any errors and returns `None`.
 fn read_json(prompt: &str) -> Result<Option<Value>, CliError> {
     let Some(line) = read_line(prompt)?.filter(|line| !line.is_empty()) else { return Ok(None) };
-    match read(line.as_bytes(), JsonLimits::OUTPUT_INLINE) {
+    match read(line.as_bytes(), JsonLimits::VALUE) {
         Ok(value) => Ok(Some(value)),
         Err(faults) => {
             faults.iter().for_each(|fault| output::note(&format!("  {}", fault.message)));

@@ -7,7 +7,7 @@ use standfast_domain::rules::permissions::Permission;
 use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{Key, Record, ResultQueue};
 use standfast_engine::EngineError;
-use standfast_engine::commands::submission::{PlanRejection, SubmissionInput};
+use standfast_engine::commands::submission::{PlanRejection, SubmissionInput, check_size};
 use standfast_engine::commands::submitter::Submitter;
 use standfast_engine::installation::tokens::Identity;
 use standfast_engine::ports::Delivery;
@@ -106,6 +106,7 @@ impl Intake {
         who: &Identity,
     ) -> Result<Submission, IntakeError> {
         let plan = plan(body)?;
+        check_size(&plan)?;
         let own = plan.get("idempotency_key").is_some();
         let traceparent = header(delivery, TRACEPARENT_HEADER).map(str::to_owned);
         let submitted = SubmissionInput {

@@ -31,9 +31,6 @@ const SENDER_PREFIX: &str = "trigger/";
 /// How often bindings are restored, in case an exchange was deleted and declared again.
 const REBIND_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The maximum size of an event. It is RabbitMQ's default limit from version 4.0 on.
-pub(super) const EVENT_BYTES_MAX: usize = 16 * 1024 * 1024;
-
 pub(super) fn trigger_sender(name: &str) -> MessageSender {
     MessageSender::User(format!("{SENDER_PREFIX}{name}"))
 }

@@ -6,12 +6,12 @@ use serde_json::json;
 use super::*;
 
 fn found(text: &str) -> Vec<String> {
-    let faults = read(text.as_bytes(), JsonLimits::PLAN).expect_err("the input is rejected");
+    let faults = read(text.as_bytes(), JsonLimits::VALUE).expect_err("the input is rejected");
     faults.iter().map(|fault| format!("{}: {}", fault.pointer, fault.message)).collect()
 }
 
 fn taken(text: &str) -> Value {
-    read(text.as_bytes(), JsonLimits::PLAN).unwrap_or_else(|faults| panic!("{text}: {faults:?}"))
+    read(text.as_bytes(), JsonLimits::VALUE).unwrap_or_else(|faults| panic!("{text}: {faults:?}"))
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_syntax_error_reports_its_position_and_keeps_earlier_errors() {
 
 #[test]
 fn invalid_utf8_is_rejected() {
-    let faults = read(b"[\"\xff\"]", JsonLimits::PLAN).expect_err("not UTF-8");
+    let faults = read(b"[\"\xff\"]", JsonLimits::VALUE).expect_err("not UTF-8");
     assert_eq!(faults[0].message, "expected UTF-8, found an invalid byte at offset 2");
 }
 
@@ -135,7 +135,7 @@ fn the_size_limit_is_inclusive() {
 #[test]
 fn parsing_continues_after_excessive_nesting() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
-    assert!(read(nested(64).as_bytes(), JsonLimits::PLAN).is_ok());
+    assert!(read(nested(64).as_bytes(), JsonLimits::VALUE).is_ok());
     let text = format!("{{\"a\":{},\"b\":NaN}}", nested(64));
     let right =
         format!("/a{}: arrays and objects are nested deeper than 64 levels", "/0".repeat(63));
@@ -196,7 +196,7 @@ const PIECES: [&str; 24] = [
 proptest! {
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = read(&bytes, JsonLimits::PLAN);
+        let _ = read(&bytes, JsonLimits::VALUE);
     }
 
     #[test]
@@ -205,7 +205,7 @@ proptest! {
     ) {
         let text = pieces.concat();
         let theirs = serde_json::from_str::<Value>(&text);
-        match (read(text.as_bytes(), JsonLimits::PLAN), theirs) {
+        match (read(text.as_bytes(), JsonLimits::VALUE), theirs) {
             (Ok(ours), Ok(theirs)) => prop_assert_eq!(ours, theirs),
             (Ok(_), Err(error)) => prop_assert!(false, "serde rejects {}: {}", text, error),
             // With these fragments, only duplicate keys make this parser stricter than serde.
@@ -224,6 +224,6 @@ proptest! {
         let value = json!({"numbers": numbers, "texts": texts});
         let text = value.to_string();
         let theirs: Value = serde_json::from_str(&text).expect("serde parses its own output");
-        prop_assert_eq!(read(text.as_bytes(), JsonLimits::PLAN), Ok(theirs));
+        prop_assert_eq!(read(text.as_bytes(), JsonLimits::VALUE), Ok(theirs));
     }
 }

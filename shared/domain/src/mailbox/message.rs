@@ -20,6 +20,9 @@ pub struct Message {
     pub sent_by: Principal,
     pub sent_at: Time,
     pub payload: Value,
+    /// The size of a large payload. It has a record of its own, and `payload` is stored as null.
+    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    pub large_bytes: u64,
     /// `None` in a conversation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<SignalTerms>,
@@ -130,6 +133,7 @@ impl Message {
             id,
             sent_by,
             sent_at,
+            large_bytes: crate::json::large_bytes(&payload),
             payload,
             signal: None,
             start: None,

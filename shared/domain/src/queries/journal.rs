@@ -22,6 +22,8 @@ pub struct JournalEntry<O> {
     pub build: Build,
     /// Whether another build may use its result for other arguments.
     pub may_differ: bool,
+    /// When it settled.
+    pub at: Time,
     /// When the signal that it received arrived.
     pub signal_at: Option<Time>,
     /// Its output, or why it has none.
@@ -84,13 +86,14 @@ pub fn page(
             _ => break, // a rewind has withdrawn it since the journal was read
         };
         let CallIdentity { step, fingerprint, hint, build, may_differ } = identity(view, call)?;
-        let signal_at = state.signal_at;
+        let (Some(at), signal_at) = (state.journaled_at(), state.signal_at) else { break };
         entries.push(JournalEntry {
             step,
             fingerprint,
             hint,
             build,
             may_differ,
+            at,
             signal_at,
             result,
         });

@@ -61,6 +61,10 @@ pub fn sensitive_data(
     view.require_steps(hidden.iter().copied())?;
     for step in hidden {
         data.errors.add_step(view.task(), step);
+        // A sensitive value may be a random one, which its function's seed would reveal.
+        if let Some(start) = view.step(step)?.function.as_ref().and_then(|it| it.start.as_ref()) {
+            data.values.add("seed", &start.seed.as_str().into());
+        }
         // A fork inherits these without their events.
         if let Some(it) = &view.step(step)?.failure {
             add_error(&mut data, it.class, &it.message, it.error.as_deref());

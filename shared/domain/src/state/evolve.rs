@@ -506,6 +506,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         state.added_guards.clear();
         state.allowed_repeats.clear();
         (state.position, state.signal_at, state.is_kept) = (None, None, false);
+        state.first_settled_at = None;
         state.message = None;
         state.has_changed = false;
         state.is_exempt = false;

@@ -64,11 +64,11 @@ pub use effect::effect_key;
 pub(crate) use effect::sender_of;
 pub use effect::{HANDLER_EFFECT, MAIN_EFFECT};
 pub use flow::StepFlow;
-pub use function::CancellingCall;
 pub use function::{
     Call, CallKind, Delta, FunctionState, Incompatibility, JOURNAL_CHUNK, Rejection, RepeatedCalls,
     Runtime,
 };
+pub use function::{CancellingCall, FunctionStart};
 pub use gate::{Gate, Stop, StopMode};
 pub use header::FIRST_HASH;
 pub use header::Header;

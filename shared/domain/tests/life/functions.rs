@@ -39,7 +39,7 @@ impl Function {
         let cleanup = Some(
             cleanup.iter().map(|name| HandlerName::new(name).expect("a valid name")).collect(),
         );
-        Self { world, sdk: SdkSupport { runtime: Runtime(2), cleanup, pins: false } }
+        Self { world, sdk: SdkSupport { runtime: Runtime(2), cleanup, ..SdkSupport::default() } }
     }
 
     fn request(&mut self, at: Attempt, action: FunctionAction) -> CommandResult {

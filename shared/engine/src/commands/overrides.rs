@@ -6,7 +6,7 @@ use serde_json::Value;
 use standfast_domain::arguments::conversion::schema_like;
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::TaskId;
-use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
+use standfast_domain::json::VALUE_BYTES_MAX;
 use standfast_domain::plan::{Fault, LiteralInput, StepPlan, Uses};
 use standfast_domain::state::record::{CallKind, Definition, Record};
 use standfast_domain::state::view::View;
@@ -113,11 +113,11 @@ fn modification_faults(
     faults
 }
 
-/// Returns an error if a supplied output is too large to store inline.
+/// Returns an error if a supplied output is larger than a step's can be.
 pub(crate) fn output_size_fault(output: &Value) -> Option<(String, String)> {
-    let bytes = output.to_string().len();
-    let message = || format!("expected at most {OUTPUT_INLINE_BYTES_MAX} bytes, found {bytes}");
-    (bytes > OUTPUT_INLINE_BYTES_MAX).then(|| (String::new(), message()))
+    let bytes = standfast_expressions::json_bytes(output);
+    let message = || format!("expected at most {VALUE_BYTES_MAX} bytes, found {bytes}");
+    (bytes > VALUE_BYTES_MAX).then(|| (String::new(), message()))
 }
 
 /// Replaces existing fields of an input.

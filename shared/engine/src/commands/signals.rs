@@ -6,12 +6,14 @@ use serde_json::Value;
 use standfast_domain::commit::IndexScope;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Partition, TaskId};
+use standfast_domain::json::VALUE_BYTES_MAX;
 use standfast_domain::plan::Fault;
 use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
 use standfast_domain::rules::{Command, Signal};
 use standfast_domain::state::hold::SignalName;
 use standfast_domain::state::index::{SEPARATOR, SIGNALS, parse_signal_member, signal_prefix};
 use standfast_domain::state::record::{Key, Record};
+use standfast_expressions::json_bytes;
 
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::queries::records::find_task;
@@ -20,10 +22,11 @@ use crate::{Engine, EngineError};
 /// Tasks that are signalled concurrently, so that their commits share round trips.
 const CONCURRENT_SIGNALS_MAX: usize = 256;
 
+/// The total size of the copies of a payload that those tasks hold in memory.
+const CONCURRENT_BYTES_MAX: usize = 64 << 20;
+
 /// The maximum size of a signal's name, key and ID, each.
 const KEY_BYTES_MAX: usize = 255;
-/// The maximum size of a signal's payload, as JSON.
-const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
 /// An incoming signal.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,17 +41,20 @@ pub struct NewSignal {
 impl NewSignal {
     /// Returns an error for the first field that exceeds its size limit.
     pub fn fault(&self) -> Option<Fault> {
-        let bytes = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-        let sizes = [
-            ("/name", self.signal.name.len(), KEY_BYTES_MAX),
-            ("/key", bytes(&self.signal.key), KEY_BYTES_MAX),
-            ("/id", bytes(&self.id), KEY_BYTES_MAX),
-            ("/payload", self.payload.to_string().len(), PAYLOAD_BYTES_MAX),
-        ];
-        let (pointer, found, most) = sizes.into_iter().find(|(_, found, most)| found > most)?;
-        let message = format!("expected at most {most} bytes, found {found}");
-        Some(Fault { pointer: pointer.to_owned(), message })
+        size_fault(&self.signal, self.id.as_deref(), &self.payload)
     }
+}
+
+pub(crate) fn size_fault(signal: &SignalName, id: Option<&str>, payload: &Value) -> Option<Fault> {
+    let sizes = [
+        ("/name", signal.name.len(), KEY_BYTES_MAX),
+        ("/key", signal.key.as_ref().map_or(0, String::len), KEY_BYTES_MAX),
+        ("/id", id.map_or(0, str::len), KEY_BYTES_MAX),
+        ("/payload", json_bytes(payload), VALUE_BYTES_MAX),
+    ];
+    let (pointer, found, most) = sizes.into_iter().find(|(_, found, most)| found > most)?;
+    let message = format!("expected at most {most} bytes, found {found}");
+    Some(Fault { pointer: pointer.to_owned(), message })
 }
 
 /// The result of sending a signal to one task.
@@ -122,7 +128,9 @@ impl Engine {
             tasks.extend(is_own.then_some(task));
         }
         let send = |task| async move { (self.send_signal(by, &task, new, false).await, task) };
-        let mut sent = futures::stream::iter(tasks).map(send).buffered(CONCURRENT_SIGNALS_MAX);
+        let at_once = CONCURRENT_BYTES_MAX.div_ceil(json_bytes(&new.payload));
+        let mut sent =
+            futures::stream::iter(tasks).map(send).buffered(at_once.min(CONCURRENT_SIGNALS_MAX));
         while let Some((result, task)) = sent.next().await {
             match result {
                 Ok(SignalResult::Taken) => taken.push(task),

@@ -58,6 +58,7 @@ impl Submitter<'_> {
             let message = "is accepted only by an API on a loopback address";
             return Err(RequestError::invalid("/plan_dir", message));
         }
+        super::submission::check_size(&input.body)?;
         self.prepare(&input).await?.map_err(RequestError::Plan)
     }
 

@@ -87,7 +87,7 @@ impl Draft<'_> {
     pub(super) async fn create_turn(&mut self) -> Result<(), DraftError> {
         let starting = self.conversation().turn.clone().filter(|it| it.stage == Stage::Starting);
         let Some(CurrentTurn { number, task, previous, .. }) = starting else { return Ok(()) };
-        let (id, message) = (self.id.clone(), self.message(number).await?.clone());
+        let (id, message) = (self.id.clone(), self.whole_message(number).await?);
         let lineage = self.conversation().lineage(&id, &message);
         let inherited = match &previous {
             Some(previous) => self.inherit(previous, &lineage).await?,

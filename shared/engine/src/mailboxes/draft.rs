@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use serde_json::Value;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::commit::{CommitId, Guard, IndexChange, Scope};
 use standfast_domain::error::CommandRejection;
@@ -14,6 +15,7 @@ use standfast_domain::state::index::TIMERS;
 use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
 
+use super::payloads::{self, LargeValues};
 use crate::ports::{LoadRequest, READ_RETRY_TIMEOUT, StoreError, Timeline};
 use crate::runtime::versioned;
 use crate::{Engine, EngineError};
@@ -73,6 +75,7 @@ impl Engine {
         Ok(self.load_shared(Scope::Task(id.clone()), MAILBOX).await?.0)
     }
 
+    /// Reads a message without its [large values](payloads).
     pub(super) async fn read_message(
         &self,
         id: &TaskId,
@@ -81,7 +84,8 @@ impl Engine {
         Ok(self.load_shared(Scope::Task(id.clone()), &message_field(number)).await?.0)
     }
 
-    /// Reads the first [`MESSAGES_PER_CALL`] messages of a range, as far as they exist.
+    /// Reads the first [`MESSAGES_PER_CALL`] messages of a range, as far as they exist, without
+    /// their large values.
     pub(super) async fn read_messages(
         &self,
         id: &TaskId,
@@ -141,7 +145,8 @@ impl<'e> Draft<'e> {
         }
     }
 
-    /// Returns a message that the mailbox has. Changes to it are stored with the mailbox.
+    /// Returns a message that the mailbox has, without its large values. Changes to it are stored
+    /// with the mailbox.
     pub async fn message(&mut self, number: u64) -> Result<&mut Message, DraftError> {
         if !self.messages.contains_key(&number) {
             let stored = self.engine.read_message(&self.id, number).await?;
@@ -150,12 +155,38 @@ impl<'e> Draft<'e> {
         self.messages.get_mut(&number).and_then(|[_, it]| it.as_mut()).ok_or(DraftError::Conflict)
     }
 
+    /// Returns a copy of a message with all its values.
+    pub async fn whole_message(&mut self, number: u64) -> Result<Message, DraftError> {
+        let mut message = self.message(number).await?.clone();
+        if let Some(Some(unstored)) = self.writes.get(&payloads::field(number)) {
+            let values = versioned::decode::<LargeValues>("payload", unstored);
+            values.map_err(EngineError::from)?.restore(&mut message);
+            return Ok(message);
+        }
+        self.engine.with_values(&self.id, number, message).await?.ok_or(DraftError::Conflict)
+    }
+
+    /// Replaces the payload of a message in a conversation.
+    pub async fn set_payload(&mut self, number: u64, payload: Value) -> Result<(), DraftError> {
+        let message = self.message(number).await?;
+        let was_large = message.large_bytes > 0;
+        message.payload = payload;
+        let values = LargeValues::take(message);
+        if was_large || values.is_some() {
+            self.writes.insert(payloads::field(number), values.as_ref().map(versioned::encode));
+        }
+        Ok(())
+    }
+
     /// Returns the number of the message with an ID.
     pub async fn find(&self, id: &str) -> Result<Option<u64>, EngineError> {
         Ok(self.engine.load_shared(Scope::Task(self.id.clone()), &id_field(id)).await?.0)
     }
 
-    pub fn insert(&mut self, number: u64, message: Message) {
+    pub fn insert(&mut self, number: u64, mut message: Message) {
+        if let Some(values) = LargeValues::take(&mut message) {
+            self.writes.insert(payloads::field(number), Some(versioned::encode(&values)));
+        }
         self.writes.insert(id_field(&message.id), Some(versioned::encode(&number)));
         self.messages.insert(number, [None, Some(message)]);
     }
@@ -164,6 +195,7 @@ impl<'e> Draft<'e> {
     pub fn remove(&mut self, number: u64) {
         if let Some(message) = self.messages.get_mut(&number).and_then(|[_, it]| it.take()) {
             self.writes.insert(id_field(&message.id), None);
+            self.writes.extend((message.large_bytes > 0).then(|| (payloads::field(number), None)));
         }
     }
 
@@ -182,8 +214,8 @@ impl<'e> Draft<'e> {
     /// Returns the message that the request is about.
     pub async fn subject(&mut self) -> Result<Option<(u64, Message)>, EngineError> {
         let Some(number) = self.subject else { return Ok(None) };
-        match self.message(number).await {
-            Ok(message) => Ok(Some((number, message.clone()))),
+        match self.whole_message(number).await {
+            Ok(message) => Ok(Some((number, message))),
             Err(DraftError::Engine(error)) => Err(error),
             Err(DraftError::Conflict) => {
                 Err(StoreError::Unavailable("the message was deleted".into()).into())

@@ -11,6 +11,7 @@ use standfast_domain::state::record::{Header, Key};
 
 use super::Request;
 pub use super::draft::MESSAGES_PER_CALL as PAGE_MAX;
+use super::payloads::PAGE_FULL_BYTES;
 use crate::ports::IndexRange;
 use crate::{Engine, EngineError, RequestError};
 
@@ -111,9 +112,27 @@ impl ConversationDetails {
         engine.query(&id, |view| view.conversation_state(&id, version)).await.map(Some)
     }
 
-    /// Returns up to `count` messages, each with its current status and task.
+    /// Returns up to `count` messages from a number, or else the latest ones. A page of large
+    /// messages has fewer.
     #[boxed]
     pub async fn messages(
+        &self,
+        engine: &Engine,
+        from: Option<u64>,
+        count: u64,
+    ) -> Result<Vec<(u64, Message)>, EngineError> {
+        let first = from.unwrap_or(self.mailbox.next.saturating_sub(count));
+        let mut messages = self.statuses(engine, first, count).await?;
+        if from.is_none() {
+            messages.reverse();
+        }
+        let mut page = engine.page_with_values(&self.mailbox.address.id(), messages).await?;
+        page.sort_by_key(|(number, _)| *number);
+        Ok(page)
+    }
+
+    /// Returns messages with their current status and task, but without large values.
+    pub(super) async fn statuses(
         &self,
         engine: &Engine,
         from: u64,
@@ -143,7 +162,7 @@ pub async fn conversations(
     cursor: Option<String>,
 ) -> Result<Page<ConversationDetails>, EngineError> {
     let (entries, next) = list(engine, caller, Listing::Conversations, cursor).await?;
-    let reads = Vec::from_iter(entries.iter().map(|(id, _)| details(engine, id)));
+    let reads = Vec::from_iter(entries.iter().map(|it| details(engine, &it.mailbox)));
     Ok((futures::future::try_join_all(reads).await?.into_iter().flatten().collect(), next))
 }
 
@@ -156,11 +175,25 @@ pub async fn signals(
     cursor: Option<String>,
 ) -> Result<Page<(Address, u64, Message)>, EngineError> {
     let ((entries, next), mut found) = (list(engine, caller, listing, cursor).await?, Vec::new());
-    for (id, number) in entries {
+    let mut bytes = 0;
+    for Entry { mailbox: id, number, member } in entries {
         let both = engine.read_mailbox(&id).await?.zip(engine.read_message(&id, number).await?);
-        found.extend(both.map(|(mailbox, message)| (mailbox.address, number, message)));
+        let Some((mailbox, message)) = both else { continue };
+        bytes += message.large_bytes;
+        let message = engine.with_values(&id, number, message).await?;
+        found.extend(message.map(|it| (mailbox.address, number, it)));
+        if bytes >= PAGE_FULL_BYTES {
+            return Ok((found, Some(member)));
+        }
     }
     Ok((found, next))
+}
+
+struct Entry {
+    mailbox: TaskId,
+    number: u64,
+    /// The cursor of the entries after it.
+    member: String,
 }
 
 async fn list(
@@ -168,7 +201,7 @@ async fn list(
     caller: &Identity,
     listing: Listing,
     before: Option<String>,
-) -> Result<Page<(TaskId, u64)>, EngineError> {
+) -> Result<Page<Entry>, EngineError> {
     let owners = caller.names().filter(|_| !caller.roles.contains(&Role::Admin));
     let indexes = match (owners, caller.tenant()) {
         (Some(owners), _) => owners.iter().map(|it| listing.index(Some(it))).collect(),
@@ -193,5 +226,9 @@ async fn list(
     }
     members.sort_by(|a, b| b.cmp(a));
     let next = (members.len() > limit).then(|| members[limit - 1].clone());
-    Ok((members.iter().take(limit).filter_map(|it| Listing::parse_member(it)).collect(), next))
+    let entry = |member: String| {
+        let (mailbox, number) = Listing::parse_member(&member)?;
+        Some(Entry { mailbox, number, member })
+    };
+    Ok((members.into_iter().take(limit).filter_map(entry).collect(), next))
 }

@@ -128,9 +128,9 @@ impl Draft<'_> {
             }
             self.conversation().rewind(task, turn, last);
             let stream_from = streams::last_id(self.engine, task).await?;
+            self.set_payload(turn.number, payload).await?;
             let message = self.message(turn.number).await?;
-            (message.payload, message.settled_at, message.stream_from) =
-                (payload, None, stream_from);
+            (message.settled_at, message.stream_from) = (None, stream_from);
         }
         self.subject = Some(turn.number);
         Ok(())

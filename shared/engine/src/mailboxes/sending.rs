@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::flow::{Exclusion, SingletonKey, check_key};
 use standfast_domain::ids::{Principal, TaskId};
-use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
 use standfast_domain::mailbox::{Address, Channel, Message, SignalTerms};
 use standfast_domain::plan::flow::KeyScope;
 use standfast_domain::plan::{LiteralInput, Plan};
@@ -15,12 +14,11 @@ use standfast_domain::rules::Submission;
 use standfast_domain::rules::permissions::{Groups, Permission, Role};
 use standfast_domain::state::hold::SignalName;
 use standfast_domain::time::Span;
-use standfast_expressions::json_bytes;
 
 use super::Request;
 use super::draft::{Draft, DraftError};
-use crate::commands::signals::NewSignal;
-use crate::commands::submission::{Announced, InputSchema, SubmissionInput};
+use crate::commands::signals::size_fault;
+use crate::commands::submission::{Announced, InputSchema, SubmissionInput, check_size};
 use crate::commands::submitter::Submitter;
 use crate::{Engine, EngineError, RequestError};
 
@@ -173,6 +171,7 @@ impl Submitter<'_> {
         if body.is_string() {
             body = json!({ "function": body });
         }
+        check_size(&body)?;
         let has_input = body["input"].as_object().is_some_and(|it| !it.is_empty());
         if new.name.is_none() && body.is_object() {
             body["input"] = json!({ "message": new.payload });
@@ -261,16 +260,9 @@ fn check_sizes(new: &NewMessage) -> Result<String, RequestError> {
         return Err(RequestError::invalid("/id", "expected an ID that is not empty"));
     }
     let signal = SignalName { name: new.name.clone().unwrap_or_default(), key: Some(key.clone()) };
-    let payload = new.name.as_ref().map_or(Value::Null, |_| new.payload.clone());
-    if let Some(fault) = (NewSignal { signal, id: new.id.clone(), payload }).fault() {
-        return Err(RequestError::Invalid(vec![fault]));
-    }
-    match json_bytes(&new.payload) {
-        ..=OUTPUT_INLINE_BYTES_MAX => Ok(key),
-        found => Err(RequestError::invalid(
-            "/payload",
-            format!("expected at most {OUTPUT_INLINE_BYTES_MAX} bytes, found {found}"),
-        )),
+    match size_fault(&signal, new.id.as_deref(), &new.payload) {
+        Some(fault) => Err(RequestError::Invalid(vec![fault])),
+        None => Ok(key),
     }
 }
 

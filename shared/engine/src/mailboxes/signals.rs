@@ -58,17 +58,17 @@ impl Draft<'_> {
             return Ok(());
         };
         let (mailbox, key) = (self.id.clone(), Some(self.mailbox.address.key.clone()));
-        let message = self.message(number).await?;
+        let message = self.whole_message(number).await?;
         let delivery = MessageDelivery {
             message: MessageRef { mailbox, number, sent_at: message.sent_at },
             signal: SignalName {
                 name: message.signal.as_ref().map(|it| it.name.clone()).unwrap_or_default(),
                 key,
             },
-            payload: message.payload.clone(),
+            payload: message.payload,
             wait,
         };
-        let (command, by) = (Command::DeliverMessage(Box::new(delivery)), message.sent_by.clone());
+        let (command, by) = (Command::DeliverMessage(Box::new(delivery)), message.sent_by);
         let (status, note) = match self.engine.execute(&task, command, by, Vec::new()).await {
             Ok(_) => (MessageStatus::Delivered, None),
             Err(error) if error.is_not_found() => (
@@ -138,7 +138,7 @@ impl Draft<'_> {
         known: Receiver,
     ) -> Result<Receiver, DraftError> {
         let engine = self.engine;
-        let Some(submission) = self.message(number).await?.submission() else {
+        let Some(submission) = self.whole_message(number).await?.submission() else {
             return Ok(Receiver::Any);
         };
         let key = submission.idempotency_key.clone();

@@ -129,13 +129,15 @@ impl Cursor {
             (self.number, self.event) = (self.number + 1, None);
         }
         let (message, mut events) =
-            (found.messages(engine, self.number, 1).await?.pop(), Vec::new());
+            (found.statuses(engine, self.number, 1).await?.pop(), Vec::new());
         let Some((number, message)) = message.filter(|(_, it)| it.status != MessageStatus::Waiting)
         else {
             return Ok(Progress::default());
         };
         let task = message.task.clone().filter(|_| message.status == MessageStatus::Delivered);
         let (Some(own), Some(after)) = (&task, self.event) else {
+            let message = engine.with_values(&found.mailbox.address.id(), number, message).await?;
+            let Some(message) = message else { return Ok(Progress::default()) };
             self.event = task.as_ref().map_or(Self::ENDED, |_| Some(message.stream_from));
             events.push((number, ConversationItem::Message(Box::new(message)), *self));
             return Ok(Progress { events, task });

@@ -48,6 +48,8 @@ impl Engine {
                     if bytes > OUTPUT_INLINE_BYTES_MAX || !conversation.may_steer(&message) {
                         break;
                     }
+                    let message = self.with_values(&turn.mailbox, number, message).await?;
+                    let Some(message) = message else { break };
                     let encoding =
                         message.start.and_then(|mut it| it.plan.steps[0].encoding.take());
                     (bytes, *through) = (bytes + json_bytes(&message.payload), number);

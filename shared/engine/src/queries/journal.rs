@@ -4,7 +4,7 @@ use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::journal::{CallIdentity, JournalEntry, open_calls, page};
-use standfast_domain::state::record::{Payload, Record, Runtime};
+use standfast_domain::state::record::{FunctionStart, Payload, Record, Runtime};
 use standfast_domain::state::view::View;
 
 use crate::blobs::{BlobError, BlobStore};
@@ -29,6 +29,8 @@ pub struct Recording {
     pub open: Vec<CallIdentity>,
     /// The version of the replay rules that recorded it.
     pub runtime: Runtime,
+    /// What its first call has stored for replays.
+    pub start: Option<FunctionStart>,
 }
 
 /// Reads a page of a function's journal. Returns `None` for any other step.
@@ -48,7 +50,7 @@ pub async fn recording(
             _ if definition.templated => &Value::Null,
             _ => &definition.plan.with,
         };
-        let open = open_calls(view, step)?;
+        let (open, start) = (open_calls(view, step)?, view.function_start(step)?);
         Ok(definition.plan.function.then(|| Recording {
             function: definition.plan.uses.as_str().to_owned(),
             input: input.clone(),
@@ -56,6 +58,7 @@ pub async fn recording(
             entries: Vec::new(),
             open,
             runtime: function.runtime,
+            start,
         }))
     };
     let Some(recording) = engine.query(task, read).await? else { return Ok(None) };
@@ -98,13 +101,14 @@ pub(crate) async fn load_outputs(
             Err(error) => Err(error),
         };
         bytes += result.as_ref().map_or(0, standfast_expressions::json_bytes);
-        let JournalEntry { step, fingerprint, hint, build, may_differ, signal_at, .. } = entry;
+        let JournalEntry { step, fingerprint, hint, build, may_differ, at, signal_at, .. } = entry;
         entries.push(JournalEntry {
             step,
             fingerprint,
             hint,
             build,
             may_differ,
+            at,
             signal_at,
             result,
         });

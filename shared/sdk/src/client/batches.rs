@@ -8,7 +8,7 @@ use reqwest::Method;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use standfast_protocol::batches::{BatchItem, BatchResponse, BatchResult};
-use standfast_protocol::limits::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, PLAN_BYTES_MAX};
+use standfast_protocol::limits::{BATCH_BYTES_MAX, BATCH_TASKS_MAX, VALUE_BYTES_MAX};
 use standfast_protocol::paths;
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::tasks::SubmitResponse;
@@ -69,8 +69,7 @@ impl Client {
         item.idempotency_key.get_or_insert_with(|| key_for(&item.plan));
         let item: Arc<RawValue> = to_raw_value(&item)?.into();
         if item.get().len() > ITEM_BYTES_MAX {
-            let detail =
-                format!("the plan may have at most {PLAN_BYTES_MAX} bytes, including its input");
+            let detail = format!("a task's input may have at most {VALUE_BYTES_MAX} bytes");
             return Err(Error::Problem(Box::new(Problem::new(ProblemKind::TooLarge, detail))));
         }
         let mut retries = Retries::new(&self.http);

@@ -3526,6 +3526,11 @@ export interface components {
         };
         /** @description A settled call. */
         JournalEntry: {
+            /**
+             * Format: int64
+             * @description When the call settled, in milliseconds since the Unix epoch. A fork keeps this time.
+             */
+            at_ms?: number;
             /** @description The approver who rejected the call. */
             by?: string | null;
             /** @description The failure class, such as `permanent`. */
@@ -3579,6 +3584,13 @@ export interface components {
              * @description The version of the replay rules that recorded the journal.
              */
             runtime?: number;
+            /** @description The `seed` that was stored with it. */
+            seed?: string | null;
+            /**
+             * Format: int64
+             * @description The `started_at_ms` that was stored with the function's first call.
+             */
+            started_at_ms?: number | null;
             /** @description The task's tenant. */
             tenant?: string | null;
             /** @description The ID of the end user who started the task, without `user:`. */
@@ -5637,8 +5649,16 @@ export interface components {
              * @description The latest version of the replay rules that the SDK implements. The default is 1.
              */
             runtime?: number | null;
+            /** @description The secret from which the code's random numbers are derived. At most 64 bytes. */
+            seed?: string | null;
             /** @description The IDs of calls to claim for this worker. */
             start?: string[];
+            /**
+             * Format: int64
+             * @description The time that the code read before its first result, in milliseconds since the Unix epoch.
+             *     It is stored with the function's first call, and requires `seed`.
+             */
+            started_at_ms?: number | null;
             /** @description Ends the attempt until a call settles, unless the function has something to do. */
             suspend?: boolean;
             /**
@@ -5683,6 +5703,13 @@ export interface components {
              * @description The version of the replay rules that recorded the journal, or the request's if it is empty.
              */
             runtime?: number;
+            /** @description The `seed` that was stored with it. */
+            seed?: string | null;
+            /**
+             * Format: int64
+             * @description The `started_at_ms` that was stored with the function's first call.
+             */
+            started_at_ms?: number | null;
             /** @description Whether the attempt continues. */
             status: components["schemas"]["FunctionStatus"];
         };

@@ -25,6 +25,9 @@ use crate::middleware::extract::{self, PathParams, VALUE_BODY_BYTES_MAX};
 use crate::middleware::problems::ApiError;
 use crate::views::automation::trigger;
 
+/// The maximum size of a webhook's body, which is read before its sender is authenticated.
+const WEBHOOK_BYTES_MAX: usize = 2 << 20;
+
 /// Lists the triggers.
 #[utoipa::path(get, path = paths::TRIGGERS, tag = "triggers",
     responses((status = 200, body = TriggerList, description = "The triggers")))]
@@ -119,7 +122,7 @@ pub(crate) async fn hook(
     else {
         return Err(ApiError::not_found("no trigger has a webhook with this name"));
     };
-    let mut bytes = extract::bytes(&headers, body, VALUE_BODY_BYTES_MAX).await?;
+    let mut bytes = extract::bytes(&headers, body, WEBHOOK_BYTES_MAX).await?;
     let headers = headers
         .iter()
         .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())))
@@ -135,7 +138,7 @@ pub(crate) async fn hook(
             Vec::from_iter(field.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }));
         bytes = percent_encoding::percent_decode(&spaced).collect();
     }
-    event.body = decode_body(&bytes, VALUE_BODY_BYTES_MAX)?;
+    event.body = decode_body(&bytes, WEBHOOK_BYTES_MAX)?;
     fire(&api, name, trigger, event).await
 }
 

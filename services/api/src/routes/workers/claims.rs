@@ -246,9 +246,11 @@ pub(crate) async fn store_call(
     };
     let stored = api.claims().complete_call(&task, at, report, caller.principal().clone()).await;
     Ok(match found_or_fenced(path, stored)?.zip(output) {
-        Some((position, output)) => {
-            Value::from_iter([("position", position.into()), ("output", output)])
-        }
+        Some(((position, at), output)) => Value::from_iter([
+            ("position", position.into()),
+            ("at_ms", at.0.into()),
+            ("output", output),
+        ]),
         None => json!({}),
     })
 }

@@ -14,7 +14,7 @@ use standfast_domain::rules::functions::{
     CALLS_MAX, ChangedCall, Cleanup, FunctionAction, FunctionRequest, SdkSupport, read_publication,
 };
 use standfast_domain::state::record::{
-    Call, CallKind as Kind, ContinueOptions, Covered, Runtime, TurnCall,
+    Call, CallKind as Kind, ContinueOptions, Covered, FunctionStart, Runtime, TurnCall,
 };
 use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Time;
@@ -38,6 +38,8 @@ use crate::{Api, views};
 
 /// The maximum number of cleanup steps in an app. Each function stores their names.
 const CLEANUP_STEPS_MAX: usize = 200;
+/// The maximum size of a seed: 256 bits in hex.
+const SEED_BYTES_MAX: usize = 64;
 
 /// Makes, starts or cancels the calls of a function, or suspends it. Returns new results.
 #[utoipa::path(post, path = paths::SYNC, tag = "claims", request_body = SyncRequest,
@@ -139,6 +141,7 @@ pub(super) fn sync_response(
     response.claims = synced.claims.into_iter().map(|it| claim_view(it, now)).collect();
     response.is_root = is_root;
     (response.runtime, response.delivered) = (synced.runtime.0, synced.delivered);
+    (response.started_at_ms, response.seed) = synced.start.map(|it| (it.at.0, it.seed)).unzip();
     response.described = described.map(|open| views::journal::described(open, build));
     response.cleanup = synced.cleanup.map(cleanup_view);
     response
@@ -146,7 +149,7 @@ pub(super) fn sync_response(
 
 pub(super) fn sdk_support(request: &SyncRequest) -> Result<SdkSupport, ApiError> {
     let runtime = Runtime(request.runtime.unwrap_or_default()).max(Runtime::default());
-    let sdk = SdkSupport { runtime, cleanup: None, pins: request.pinned };
+    let sdk = SdkSupport { runtime, cleanup: None, pins: request.pinned, start: start(request)? };
     let Some(names) = &request.cleanup else { return Ok(sdk) };
     if names.len() > CLEANUP_STEPS_MAX {
         let message = format!("expected at most {CLEANUP_STEPS_MAX} steps, found {}", names.len());
@@ -156,6 +159,19 @@ pub(super) fn sdk_support(request: &SyncRequest) -> Result<SdkSupport, ApiError>
     let mut handlers = handlers.map_err(|error| bad_parameter("/cleanup", error.to_string()))?;
     handlers.sort();
     Ok(SdkSupport { cleanup: Some(handlers), ..sdk })
+}
+
+fn start(request: &SyncRequest) -> Result<Option<FunctionStart>, ApiError> {
+    match (request.started_at_ms, &request.seed) {
+        (None, None) => Ok(None),
+        (Some(at), Some(seed)) if seed.len() <= SEED_BYTES_MAX => {
+            Ok(Some(FunctionStart { at: Time(at), seed: seed.clone() }))
+        }
+        _ => {
+            let why = format!("expected at most {SEED_BYTES_MAX} bytes, and `started_at_ms`");
+            Err(bad_parameter("/seed", why))
+        }
+    }
 }
 
 fn cleanup_view(cleanup: Cleanup) -> FunctionCleanup {

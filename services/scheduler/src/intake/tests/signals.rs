@@ -38,14 +38,14 @@ async fn a_signal_that_cannot_be_taken_is_told_why() {
     let IntakeFixture { intake, dir: _dir, .. } = world();
     assert!(is_promised(&intake.accept(&delivery("user:ana", None)).await.unwrap()));
     let task = TaskId::keyed(&Principal::new("user:ana").unwrap(), "m1").to_string();
-    let long = "x".repeat(70_000);
+    let long = "x".repeat(300);
     for (by, body, kind) in [
         ("ana", json!({ "name": "paid" }), ProblemKind::NotApplicable),
         ("ben", json!({ "name": "paid", "task": task }), ProblemKind::NotFound),
         ("ana", json!({ "name": "paid", "task": "x" }), ProblemKind::InvalidRequest),
         ("ana", json!({ "key": "o1", "task": task }), ProblemKind::InvalidRequest),
         ("ana", json!(["paid"]), ProblemKind::InvalidRequest),
-        ("ana", json!({ "name": "p", "payload": long, "task": task }), ProblemKind::InvalidRequest),
+        ("ana", json!({ "name": long, "task": task }), ProblemKind::InvalidRequest),
     ] {
         let reply = direct(intake.accept(&signal(by, "s1", &body)).await.unwrap());
         let SubmitReply::Problem(problem) = &reply else { panic!("{reply:?}") };

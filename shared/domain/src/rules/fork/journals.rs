@@ -55,8 +55,9 @@ impl Inheritance {
             let definition = task.definition(call)?;
             let mut copy = Definition { inherits: true, ..self.adapt(definition, plan) };
             if let Some(call) = &mut copy.call {
-                // The call that declared the cleanup steps may be open or withdrawn.
+                // The calls that stored these may be open or withdrawn.
                 call.cleanup = state.cleanup.clone().filter(|_| definitions.is_empty());
+                call.start = state.start.clone().filter(|_| definitions.is_empty());
             }
             self.step(call, task.task()).call = Some(Box::new(copy));
             definitions.push(definition);

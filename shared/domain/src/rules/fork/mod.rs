@@ -387,6 +387,7 @@ impl Inheritance {
             output_sha256: self.copy(task, &output.0, output.1)?,
             failure: state.failure.as_deref().filter(|_| has_failed(&state.status)).cloned(),
             signal_at: state.signal_at,
+            first_settled_at: definition.call.as_ref().and(state.journaled_at()),
             artifacts: Vec::new(),
             checkpoint: definition.plan.checkpoint.clone(),
             added: Vec::new(),

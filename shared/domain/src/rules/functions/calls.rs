@@ -310,6 +310,9 @@ fn define(
     let mut call = call.unwrap_or_default();
     call.runtime = sdk.runtime_of(view, &function.plan.id)?;
     call.pins = sdk.pins && is_first && view.function(&function.plan.id)?.is_empty();
+    if is_first && view.is_new_function(&function.plan.id)? {
+        call.start.clone_from(&sdk.start);
+    }
     call.cancellations = view.function(&function.plan.id)?.cancellations;
     call.may_replace = caller.removed_handlers(view, function, &plan)?;
     call.is_cleanup = call.kind != CallKind::Value

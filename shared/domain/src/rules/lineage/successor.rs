@@ -250,7 +250,8 @@ fn unread_signals(
             // Its sender was entitled to signal this wait, and so the next one like it.
             let from = Vec::from_iter(plan.approvers().cloned());
             let (signal, at) = (awaited(&definition.plan.with), state.signal_at.unwrap_or(*at));
-            let kept = KeptSignal { number: 0, signal, may_answer: from.is_empty(), from, at };
+            let may_answer = from.is_empty();
+            let kept = KeptSignal { number: 0, signal, may_answer, from, at, large_bytes: 0 };
             unread.push((kept, Key::Output(wait.clone(), state.round)));
         }
     }

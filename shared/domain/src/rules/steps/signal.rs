@@ -25,6 +25,8 @@ use crate::time::Time;
 
 /// The callbacks that can arrive before their waits: as many as a function can wait for at once.
 const CALLBACKS_KEPT_MAX: usize = 1_000;
+/// The total size of a task's large buffered signals, which a continuation copies in one commit.
+const LARGE_KEPT_BYTES_MAX: u64 = 64 << 20;
 
 /// A signal and its sender's permissions.
 #[derive(Clone, Debug, PartialEq)]
@@ -136,7 +138,8 @@ pub(crate) fn receive(
     if !sent.keep {
         return refuse("no step is waiting for it".to_owned());
     }
-    require_capacity(&signals.kept, &sent.signal)?;
+    let large_bytes = crate::json::large_bytes(&sent.payload);
+    require_capacity(&signals.kept, &sent.signal, large_bytes)?;
     let from = names(view.meta()?, sent, given);
     if !sent.may_answer && from.is_empty() {
         let who = "signals are only buffered from the task's owner, operators and senders listed \
@@ -151,6 +154,7 @@ pub(crate) fn receive(
         from,
         may_answer: sent.may_answer,
         at: given.now,
+        large_bytes,
     };
     Ok(Decision {
         changes: vec![received(Some(Box::new(kept)), None)],
@@ -158,12 +162,16 @@ pub(crate) fn receive(
     })
 }
 
-fn require_capacity(kept: &[KeptSignal], new: &SignalName) -> Result<(), DecideError> {
+fn require_capacity(kept: &[KeptSignal], new: &SignalName, bytes: u64) -> Result<(), DecideError> {
     let is_callback = |signal: &SignalName| signal.name == CALLBACK_SIGNAL;
     let alike = kept.iter().filter(|it| is_callback(&it.signal) == is_callback(new));
     let most = if is_callback(new) { CALLBACKS_KEPT_MAX } else { SIGNALS_KEPT_MAX };
     if alike.count() >= most {
         let why = format!("the task already has {most} buffered signals");
+        return Err(CommandRejection::SignalRefused(why).into());
+    }
+    if bytes + kept.iter().map(|it| it.large_bytes).sum::<u64>() > LARGE_KEPT_BYTES_MAX {
+        let why = format!("a task can buffer {} MiB of signals", LARGE_KEPT_BYTES_MAX >> 20);
         return Err(CommandRejection::SignalRefused(why).into());
     }
     Ok(())

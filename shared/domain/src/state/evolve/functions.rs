@@ -31,10 +31,12 @@ pub(super) fn call_added(view: &mut View, step: &StepId) -> Result<(), DecideErr
     };
     let (is_inline, runtime) = (call.kind.is_in_process(), call.runtime);
     let (cleanup, build, pins) = (call.cleanup.clone(), call.build.clone(), call.pins);
+    let start = call.start.clone();
     view.edit_step(step, |state| state.failure = None)?;
     edit(view, &function, |function| {
         if function.is_empty() {
             (function.build, function.is_pinned, function.offered_to) = (build, pins, None);
+            function.start = start.or(function.start.take());
         }
         function.open.push(step.clone());
         function.inline.extend(is_inline.then(|| step.clone()));
@@ -67,9 +69,11 @@ pub(super) fn update_needs_cleanup(view: &mut View, step: &StepId) -> Result<(),
 /// Starts the journal of a cleanup step as a copy of its function's.
 pub(super) fn cleanup_added(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let Some(target) = step.cleanup_target() else { return Ok(()) };
-    let FunctionState { length, tail, runtime, cleanup, .. } = view.function(&target)?.clone();
+    let FunctionState { length, tail, runtime, start, cleanup, .. } =
+        view.function(&target)?.clone();
+    let replayed = length;
     let journal =
-        FunctionState { length, tail, runtime, cleanup, replayed: length, ..Default::default() };
+        FunctionState { length, tail, runtime, start, cleanup, replayed, ..Default::default() };
     // SDKs assume that attempt 1 has no journal.
     view.edit_step(step, |state| (state.attempt, state.function) = (2, Some(Box::new(journal))))?;
     view.edit_header(|header| header.needs_cleanup.retain(|other| *other != target))

@@ -42,6 +42,7 @@ pub(super) fn step_inherited(
     view.edit_step(step, |state| {
         state.workspace = result.workspace;
         state.signal_at = result.signal_at;
+        state.first_settled_at = result.first_settled_at;
         state.resolved = result.with_sha256.is_some();
         state.result = result.task_result.map_or(0, |(number, _)| number);
         state.failure = result.failure.map(Box::new);

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::is_zero;
 use crate::ids::{Build, HandlerName, Principal, StepId};
+use crate::time::Time;
 
 /// The number of entries in one journal record. The unfinished chunk is rewritten with every call.
 pub const JOURNAL_CHUNK: u32 = 32;
@@ -26,6 +27,15 @@ impl Runtime {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
+}
+
+/// What a function's code saw before its first result, and must see again in a replay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FunctionStart {
+    /// The time on its clock.
+    pub at: Time,
+    /// The secret from which its random numbers are derived.
+    pub seed: String,
 }
 
 /// The progress of a function.
@@ -56,6 +66,9 @@ pub struct FunctionState {
     /// The version that recorded its calls.
     #[serde(skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
+    /// As stored by its first call.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start: Option<FunctionStart>,
     /// The steps that its cleanup may call. `None` if its SDK cannot run a cleanup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cleanup: Option<Vec<HandlerName>>,
@@ -200,6 +213,9 @@ pub struct Call {
     /// Whether it pins its function to that build. Only a function's first call can.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pins: bool,
+    /// Becomes [`FunctionState::start`] if this is its function's first call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<FunctionStart>,
     /// Helps the SDK to recognise it on replay. Unlike the fingerprint, it is never compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,

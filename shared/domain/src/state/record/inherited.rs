@@ -93,6 +93,9 @@ pub struct InheritedResult {
     /// When the signal that it had received arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal_at: Option<Time>,
+    /// For a call, when it first settled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_settled_at: Option<Time>,
     /// The digest, name and size of each artifact.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<ArtifactSummary>,

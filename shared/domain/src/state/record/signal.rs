@@ -61,6 +61,9 @@ pub struct KeptSignal {
     pub may_answer: bool,
     /// When it was received.
     pub at: Time,
+    /// The size of its payload, if that is large.
+    #[serde(default, skip_serializing_if = "super::is_zero_u64")]
+    pub large_bytes: u64,
 }
 
 impl KeptSignal {

@@ -309,6 +309,9 @@ pub struct StepState {
     /// For a call that received a signal, when the signal arrived. Not recorded for version 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal_at: Option<Time>,
+    /// For a call whose result a fork has inherited, when it first settled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_settled_at: Option<Time>,
     /// The message that it has received from a mailbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Box<super::MessageRef>>,
@@ -333,6 +336,11 @@ pub struct StepState {
 }
 
 impl StepState {
+    /// Returns the time that a call's result shows on its function's clock. A fork keeps it.
+    pub fn journaled_at(&self) -> Option<Time> {
+        self.first_settled_at.or(self.status.settled_at())
+    }
+
     /// Returns true until it has settled and its child tasks have ended.
     pub(crate) fn is_active(&self) -> bool {
         !self.is_settled() || self.children.as_ref().is_some_and(|it| it.open() > 0)
@@ -386,6 +394,7 @@ impl StepState {
             position: None,
             cancellation: None,
             signal_at: None,
+            first_settled_at: None,
             message: None,
             is_exempt: false,
             is_kept: false,

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
-use standfast_domain::json::PLAN_BYTES_MAX;
+use standfast_domain::json::VALUE_BYTES_MAX;
 use standfast_domain::plan::flow::{KeyScope, evaluated_key};
 use standfast_domain::plan::read::IDEMPOTENCY_KEY_BYTES_MAX;
 use standfast_domain::plan::trigger::{EventSource, SignalSpec, SignatureScheme, TriggerSpec};
@@ -144,9 +144,9 @@ impl Automation<'_> {
             }
         };
         match input.iter().map(|(name, value)| name.len() + json_bytes(value)).sum() {
-            ..=PLAN_BYTES_MAX => Ok(input),
+            ..=VALUE_BYTES_MAX => Ok(input),
             bytes => Err(RequestError::TooLarge(format!(
-                "a task's input can have {PLAN_BYTES_MAX} bytes, found {bytes}; select fields \
+                "a task's input can have {VALUE_BYTES_MAX} bytes, found {bytes}; select fields \
                  with `input`"
             ))),
         }

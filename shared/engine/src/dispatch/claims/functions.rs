@@ -17,8 +17,9 @@ use standfast_domain::rules::flow::needs_permit;
 use standfast_domain::rules::functions::offers::BuildMatch;
 use standfast_domain::rules::functions::parent_builds::parent_call;
 use standfast_domain::rules::functions::{Cleanup, FunctionAction, FunctionRequest, SdkSupport};
-use standfast_domain::state::record::{ClaimRequestId, Key, Runtime, StepStatus};
+use standfast_domain::state::record::{ClaimRequestId, FunctionStart, Key, Runtime, StepStatus};
 use standfast_domain::state::view::{Attempt, View};
+use standfast_domain::time::Time;
 
 pub use self::calls::{FunctionContext, RawCall, SharedArguments};
 pub use self::trials::TrialState;
@@ -54,6 +55,8 @@ pub struct Synced {
     pub claims: Vec<ClaimedAttempt>,
     /// The version of the replay rules that applies.
     pub runtime: Runtime,
+    /// What its first call has stored for replays.
+    pub start: Option<FunctionStart>,
     /// The number of entries that an earlier attempt is known to have passed to the code.
     pub delivered: u32,
     /// Set in a cleanup step.
@@ -99,6 +102,7 @@ impl Synced {
             open: function.open.clone(),
             claims: Vec::new(),
             runtime: sdk.runtime_of(view, step)?,
+            start: view.function_start(step)?,
             delivered: function.delivered.max(function.replayed),
             cleanup: Cleanup::of(view, step)?,
             build: view.claim(step)?.map(|claim| claim.build.clone()).unwrap_or_default(),
@@ -317,7 +321,8 @@ impl ClaimService {
         }))
     }
 
-    /// Completes the attempt of a call. Returns its journal position if this attempt succeeded.
+    /// Completes the attempt of a call. If this attempt succeeded, returns the position and time
+    /// of its journal entry.
     #[boxed]
     pub async fn complete_call(
         &self,
@@ -325,10 +330,11 @@ impl ClaimService {
         at: Attempt,
         report: OutcomeReport,
         actor: Principal,
-    ) -> Result<Option<u32>, EngineError> {
+    ) -> Result<Option<(u32, Time)>, EngineError> {
         let (step, attempt) = (at.step.clone(), at.attempt);
         let done = self.store_report(task, at, report, actor, None).await?;
         let state = done.records.step(&step).map_err(view_error)?;
-        Ok(state.position.filter(|_| done.changed && state.attempt == attempt))
+        let entry = state.position.zip(state.journaled_at());
+        Ok(entry.filter(|_| done.changed && state.attempt == attempt))
     }
 }

@@ -17,7 +17,7 @@ use crate::Api;
 use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract::{self, bad_parameter};
 use crate::middleware::problems::ApiError;
-use crate::routes::tasks::{self, SUBMISSION_BYTES_MAX};
+use crate::routes::tasks;
 
 /// Items that are submitted concurrently, enough to share store round trips.
 const CONCURRENT_ITEMS: usize = 128;
@@ -68,9 +68,6 @@ async fn submit_item(
     raw: Box<RawValue>,
 ) -> Result<SubmitResponse, ApiError> {
     let bytes = raw.get().as_bytes();
-    if bytes.len() > SUBMISSION_BYTES_MAX {
-        return Err(extract::too_large(SUBMISSION_BYTES_MAX));
-    }
     let item: BatchItem = extract::read_request(extract::parse_strict(bytes, bytes.len())?)?;
-    tasks::submit_one(api, caller, headers, item, bytes.len()).await
+    tasks::submit_one(api, caller, headers, item).await
 }

@@ -8,7 +8,6 @@ use axum::response::Response;
 use serde_json::json;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::StepId;
-use standfast_domain::json::PLAN_BYTES_MAX;
 use standfast_domain::rules::Submission;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::permissions::Permission;
@@ -38,7 +37,7 @@ pub(crate) async fn plan(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<ForkPlan>, ApiError> {
-    let request = extract::json(&headers, body, PLAN_BYTES_MAX).await?;
+    let request = extract::json(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
     refuse_masks(&api, &records.task, &request).await?;
     let options = options(&caller, &records, request, None)?;
     let PreparedFork { task: new, submission, .. } =
@@ -63,7 +62,7 @@ pub(crate) async fn create(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let request = extract::json(&headers, body, PLAN_BYTES_MAX).await?;
+    let request = extract::json(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
     refuse_masks(&api, &records.task, &request).await?;
     let key = extract::idempotency_key(&headers)?;
     let options = options(&caller, &records, request, key)?;

@@ -21,7 +21,6 @@ use crate::middleware::auth::{Authorized, AuthorizedJob, AuthorizedTask, Caller,
 use crate::middleware::cursor::CursorScope;
 use crate::middleware::extract::{self, bad_parameter};
 use crate::middleware::problems::ApiError;
-use crate::routes::tasks::check_plan_size;
 use crate::views::message;
 
 /// Sends a signal to a task, which stores it until a step waits for it.
@@ -98,7 +97,6 @@ pub(crate) async fn store(
     extract::check_depth(&new.payload, "/payload")?;
     if let Some(start) = &new.start {
         caller.require(Permission::Submit)?;
-        check_plan_size(start, usize::MAX)?;
         extract::check_depth(start, "/start")?;
     }
     (new.id, new.traceparent) =

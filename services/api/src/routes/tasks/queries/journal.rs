@@ -43,6 +43,7 @@ pub(crate) async fn page(
     page.open = found.open.iter().map(|call| call.step.to_string()).collect();
     page.described = views::journal::described(found.open, None);
     page.runtime = found.runtime.0;
+    (page.started_at_ms, page.seed) = found.start.map(|it| (it.at.0, it.seed)).unzip();
     page.tenant = records.meta.submitted_by.tenant().map(Into::into);
     page.user = records.meta.submitted_by.user_id();
     Ok(Json(page))
