@@ -30,8 +30,8 @@ const TEST_OPTIONS = [
 ];
 
 /**
- * Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`. The
- * options `limits` and `data` need the `standfast` command, like `runTask`.
+ * Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`.
+ * `limits`, `data` and repeated effects need the `standfast` command, like `runTask`.
  */
 export function runHandler<Input, Output>(
   step: StepFunction<Input, Output>,

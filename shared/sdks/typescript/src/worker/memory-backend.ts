@@ -1,7 +1,6 @@
 // An attempt without a server, for tests and for steps that are called outside a task.
 
 import { createHash } from "node:crypto";
-import { isDeepStrictEqual } from "node:util";
 import { copy, type Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import type { Step } from "../plan.js";
@@ -67,8 +66,6 @@ export class MemoryBackend implements AttemptBackend {
     artifacts: {},
     effects: [],
   };
-  private readonly requests: Map<string, unknown>;
-  private readonly receipts: Map<string, unknown>;
 
   constructor(
     protected readonly options: TestOptions,
@@ -87,8 +84,6 @@ export class MemoryBackend implements AttemptBackend {
       limited: Object.keys(options.limits ?? {}).sort(),
     };
     this.signal = options.signal ?? new AbortController().signal;
-    this.requests = new Map(Object.entries(copy<object>(options.requests ?? {}, "requests")));
-    this.receipts = new Map(Object.entries(options.receipts ?? {}));
   }
 
   get workspacePath(): string | undefined {
@@ -131,18 +126,11 @@ export class MemoryBackend implements AttemptBackend {
   async effect(effect: Effect<unknown>): Promise<unknown> {
     const { name } = effect;
     const request = copy(effect.request, "request");
-    if (this.requests.has(name) && !isDeepStrictEqual(this.requests.get(name), request)) {
-      throw new Permanent(
-        `effect ${name} was recorded with a different request; ` +
-          "give each effect its own name, and keep its request the same across attempts",
-      );
+    if (this.recorded.effects.some((it) => it.name === name)) {
+      throw new Permanent(`effect ${name} was already sent, and only a task can repeat its name`);
     }
-    this.requests.set(name, request);
-    if (this.receipts.has(name)) return copy(this.receipts.get(name), "receipt");
     const value = await effect.send(`${this.claim.task}/${this.claim.step}/${name}/1`);
-    const receipt = copy(value, "receipt");
-    this.receipts.set(name, receipt);
-    this.recorded.effects.push({ name, request, receipt });
+    this.recorded.effects.push({ name, request, receipt: copy(value, "receipt") });
     return value;
   }
 }

@@ -1,11 +1,11 @@
-"""Lets the engine decide what the `limits` and `data` of `run_handler` allow."""
+"""Lets the engine decide on the `limits`, `data` and repeated effects of `run_handler`."""
 
 from __future__ import annotations
 
 import time
 from typing import Any
 
-from ..errors import ApiError, LimitReached
+from ..errors import ApiError, LimitReached, Permanent
 from ..types import Json
 from ._pipe import Namespace
 
@@ -30,3 +30,17 @@ class LeasedClaim:
             if error.type == "limit_reached":
                 raise LimitReached(error.detail) from None
             raise
+
+
+async def check_repeat(name: str, intent: Json, earlier_request: Any) -> None:
+    """Raises unless the engine would answer an intent with the receipt of an earlier request."""
+    claim, route = LeasedClaim({}), f"effects/{name}"
+    try:
+        claim.ask(route, **intent | {"request": earlier_request})
+        claim.ask(f"{route}/receipt", receipt=None)
+        if claim.ask(route, **intent)["do"] != "kept":
+            raise Permanent(claim.namespace.state()["holds"][0]["message"])
+    except ApiError as error:
+        raise Permanent(f"effect {name} was rejected: {error.detail}") from None
+    finally:
+        await claim.namespace.close()

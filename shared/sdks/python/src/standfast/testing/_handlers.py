@@ -23,9 +23,9 @@ from .._handlers import Handler
 from .._transport.loops import Mailbox, background_loop, settle
 from .._worker.invocation import Executor, Invocation
 from .._worker.state import AttemptState, Headroom, Perform, Returned
-from ..errors import AttemptEnded, Permanent
+from ..errors import AttemptEnded, UsageError
 from ..types import Json
-from ._budget import LeasedClaim
+from ._budget import LeasedClaim, check_repeat
 
 UNWIND_SECONDS = 1.0
 """How long a cancelled handler may take to end before it is abandoned."""
@@ -89,7 +89,7 @@ def run_handler(
 ) -> HandlerRun:
     """Runs one attempt of a synchronous or `async` handler, the way a worker would.
 
-    The options `limits` and `data` need the `standfast` command, like `run_task`.
+    `limits`, `data` and repeated effects need the `standfast` command, like `run_task`.
 
     ```python
     first = run_handler(pay, {"cents": 500})
@@ -107,7 +107,7 @@ async def run_handler_async(
 ) -> HandlerRun:
     """Like `run_handler`, on the current event loop."""
     check_options(options, RunOptions)
-    target, state = Handler.of(handler), LocalAttempt(input, options)
+    target, state = Handler.of(handler), ScriptedAttempt(input, options)
     state.claim |= claim_fields(scripted_delegation(options))
     async with contextlib.AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="standfast-"))
@@ -157,7 +157,6 @@ class LocalAttempt(AttemptState):
 
     def __init__(self, value: Any, options: RunOptions) -> None:
         self._artifacts = options.get("input_artifacts", {})
-        self._requests: Json = encode(options.get("requests", {}), "requests")
         claim = {
             "task": "test",
             "step": "main",
@@ -209,17 +208,30 @@ class LocalAttempt(AttemptState):
         return self._artifacts[artifact["step"], artifact["name"]]
 
     async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
-        if self._requests.setdefault(name, intent["request"]) != intent["request"]:
-            raise Permanent(
-                f"effect {name} was recorded with a different request; "
-                "give each effect its own name, and keep its request the same across attempts"
-            )
         if name in self.run.receipts:
-            return Returned(self.run.receipts[name], stored=True)
+            raise UsageError(f"effect {name} was already sent, and only a task can repeat its name")
         self.run.effects[name] = intent["request"]
         returned = await perform("send", f"test/main/{name}/1")
         if returned.error is None:
             self.run.receipts[name] = encode(returned.value, "receipt")
+        return returned
+
+
+class ScriptedAttempt(LocalAttempt):
+    """Follows the attempts that `receipts` and `requests` describe."""
+
+    def __init__(self, value: Any, options: RunOptions) -> None:
+        super().__init__(value, options)
+        self._requests: Json = encode(options.get("requests", {}), "requests")
+
+    async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
+        if name in self._requests:
+            await check_repeat(name, intent, self._requests[name])
+        if name in self.run.receipts:
+            return Returned(self.run.receipts[name], stored=True)
+        returned = await super().effect(name, intent, perform)
+        if returned.error is None:
+            self._requests[name] = intent["request"]
         return returned
 
 
