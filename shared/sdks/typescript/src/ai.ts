@@ -11,9 +11,9 @@ import { mergeSensitive } from "./values/sensitive.js";
 
 export { delegate } from "./ai/delegate.js";
 export { durableModel, type ModelOptions } from "./ai/model.js";
-export { unrecorded } from "./ai/state/liveness.js";
 export type { DurableTools, ToolOptions, ToolSetOptions } from "./ai/tools.js";
 export { App } from "./app.js";
+export { unrecorded } from "./functions/own-data/ownership.js";
 export type { Fees } from "./models/fees.js";
 export type { Price } from "./models/prices.js";
 

@@ -42,6 +42,7 @@ import {
 import { checkOrigin, inTask, LOCAL_TASK, runBody } from "./functions/direct-calls.js";
 import type { Middleware } from "./functions/middleware.js";
 import { BUILT_IN } from "./functions/operations.js";
+import { unrecorded } from "./functions/own-data/ownership.js";
 import { call, callMethod, refuseNested, runDirectly, runPlain } from "./functions/steps.js";
 import type { Handler } from "./handler.js";
 import { checkOptions } from "./options.js";
@@ -99,6 +100,7 @@ export class App {
     const { name, queue = name, build: _, ...connection } = options;
     if (name !== undefined) checkName("app", name);
     if (queue !== undefined) checkName("queue", queue);
+    unrecorded(this);
     this.#options = { ...options };
     this.client = new Client(connection);
     this.registry = { queue, steps: new Map(), tasks: new Map(), cleanup: [], middleware: [] };
@@ -167,7 +169,8 @@ export class App {
 
   /**
    * Returns a decorator that makes a method a step. It runs on the instance that the task calls it
-   * on, which is not recorded. Its arguments and result keep their types.
+   * on. If the task has created that instance, a replay restores the method's changes to it. Its
+   * arguments and result keep their types.
    *
    * The instance exists only in the task's process, so a method cannot have `approval`, `queue`,
    * `concurrency`, `rate` or `cleanup`. Without decorators, write
@@ -290,8 +293,8 @@ export class App {
    * Defines a conversation: a task that runs once for each message of a key, one turn at a time. It
    * changes its state in place, which is saved when it returns or is stopped.
    *
-   * The state can hold plain data and built-in types such as `Date` and `Map`. It is an error to
-   * assign to the parameter, or to change the state inside `runStep` or a tool. The option
+   * The state can hold plain data and built-in types such as `Date` and `Map`. Assigning to the
+   * parameter changes only that variable, as in any function, so it is not saved. The option
    * `message` is a `Schema`, which `send` checks too. See `ConversationOptions` for the others.
    *
    * ```ts
@@ -420,5 +423,8 @@ async function runTaskBody(task: TaskDefinition, input: unknown): Promise<unknow
 
 /** Copies properties to a function. Assignment would fail for `name`. */
 function callable<T>(invoke: (...args: never) => unknown, properties: object): T {
-  return Object.defineProperties(invoke, Object.getOwnPropertyDescriptors(properties)) as T;
+  return Object.defineProperties(
+    unrecorded(invoke),
+    Object.getOwnPropertyDescriptors(properties),
+  ) as T;
 }

@@ -29,8 +29,8 @@ export type Path = readonly (string | number)[];
 export type Converter = (part: unknown, path: Path) => unknown;
 
 /**
- * The type that a value of type `T` has as plain JSON: in a handler's input and result, or in a
- * result with `output: "json"`.
+ * The type that a value of type `T` has as plain JSON, in a result with `output: "json"`. A handler's
+ * input and result must already be plain JSON, so there only the first and last rows apply.
  *
  * | Sent | Received |
  * | --- | --- |

@@ -91,8 +91,9 @@ export type ErrorData = Readonly<Record<string, unknown>>;
 function dataOf(error: object | null | undefined): ErrorData {
   // `$python` holds the types that only Python can restore, and `$class` the error's own class.
   const stored = (error as { data?: ErrorData } | undefined)?.data ?? {};
-  const { $python: _, $class: __, ...data } = stored;
-  return unpack(data, "data");
+  const { $python: _, $class: __, $typescript, ...data } = stored;
+  // This SDK reads `$typescript`, which is none of the error's fields.
+  return Object.defineProperty(unpack(data, "data"), "$typescript", { value: $typescript });
 }
 
 /** A task has no result. `stack` ends with the handler's stack trace, if there is one. */

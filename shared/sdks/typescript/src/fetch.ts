@@ -8,6 +8,7 @@ import { ModelRequest, Outgoing, type Prices } from "./fetch/request.js";
 import { failedResponse } from "./fetch/responses.js";
 import { activeAttempt, activeTask, type TaskScope } from "./functions/context.js";
 import { LOCAL_TASK } from "./functions/direct-calls.js";
+import { unrecorded } from "./functions/own-data/ownership.js";
 import { isLimited, isMetered } from "./models/budget.js";
 import { refuseModelApproval } from "./models/failures.js";
 import { checkFees, type Fees } from "./models/fees.js";
@@ -76,14 +77,14 @@ export function durableFetch(options: FetchOptions = {}): typeof fetch {
     return failedResponse(outgoing, error);
   }
 
-  return async (input, init) => {
+  return unrecorded(async (input, init) => {
     const [task, attempt] = [activeTask(), attemptToCharge()];
     if (!task && !attempt) return send(input, init);
     const outgoing = new Outgoing(send, input, init);
     // The clients fetch a `data:` URL to detect features.
     if (outgoing.url.protocol === "data:" || isAuthentication(outgoing.url)) return outgoing.send();
     return task ? inTask(task, outgoing) : inStep(attempt as Attempt, outgoing);
-  };
+  });
 }
 
 function attemptToCharge(): Attempt | undefined {

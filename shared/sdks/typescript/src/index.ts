@@ -78,8 +78,10 @@ export {
   type WaitOptions,
   waitForSignal,
 } from "./functions/operations.js";
+export { unrecorded } from "./functions/own-data/ownership.js";
 export type { Journal, JournalEntry } from "./functions/protocol.js";
 export { publish, setLabels } from "./functions/publish.js";
+export { type Branch, race, timeout } from "./functions/race.js";
 export { call, runStep } from "./functions/steps.js";
 export { defineHandler, type Handler, type HandlerDefinition } from "./handler.js";
 export type { ApprovalTerms, FunctionPlan, LeaseTerms, Plan, StartOptions, Step } from "./plan.js";

@@ -1,13 +1,12 @@
 // Plans, and the one-step plan that calls a handler.
 
 import { randomUUID } from "node:crypto";
-import { Snapshot } from "./codec.js";
 import { callOptions } from "./floor.js";
 import { ROOT_FLOW, type RootFlow, STEP_FLOW, type StepFlow } from "./flow.js";
 import type { InputOf } from "./handler.js";
 import { checkOptions } from "./options.js";
 import type { Schemas } from "./types.js";
-import { packExact } from "./values/pack.js";
+import { encodePlain, packExact } from "./values/pack.js";
 import type { Sensitive } from "./values/sensitive.js";
 import type { Cost } from "./worker/costs.js";
 
@@ -203,7 +202,7 @@ export function callPlan(
   const plan: Plan = { kind: name, steps: [step] };
   const isAppStep = typeof handler !== "string" && STEP_FIELDS in handler;
   if (input !== undefined)
-    step.args = isAppStep ? packExact(input, `${name}.input`) : new Snapshot(input, "input");
+    step.args = isAppStep ? packExact(input, `${name}.input`) : encodePlain(input, "input");
   if (options.waitForHandlers) plan.wait_for_handlers = true;
   const all = callOptions(name, (isAppStep && handler.options) || {}, options);
   for (const [option, value] of Object.entries(all)) {

@@ -4,7 +4,9 @@ import { hostname } from "node:os";
 import { inspect } from "node:util";
 import { expect, expectTypeOf, test } from "vitest";
 import {
+  App,
   Client,
+  call,
   defineHandler,
   type Plan,
   ResultTimeout,
@@ -12,6 +14,7 @@ import {
   TaskCancelled,
   TaskFailed,
 } from "../src/index.js";
+import { runTask } from "../src/testing.js";
 import { ONCE, ReverseProxy, Rig, until } from "./rig.js";
 
 const rig = new Rig();
@@ -19,11 +22,22 @@ const TEMPLATE = `\${{ input.secret }}`;
 const waits: Plan = { kind: "waits", steps: [{ id: "go", uses: "signal", with: { name: "go" } }] };
 const echo = (input: unknown) => input;
 
+test("a handler's input and result are plain JSON, or are refused", async () => {
+  const at = new Date(0);
+  await rig.work({ dated: () => ({ at }) });
+  await expect(rig.client.start("dated", { at })).rejects.toThrow("input.at: expected plain JSON");
+  await expect(rig.client.start("dated").result()).rejects.toThrow(
+    "output.at: expected plain JSON",
+  );
+  const caller = new App().task("caller", () => call("dated", { at }));
+  await expect(runTask(caller)).rejects.toThrow("dated.input.at: expected plain JSON");
+});
+
 test("types flow from a handler's definition to its result", async () => {
   const { client } = rig;
   const shout = defineHandler("shout", async ({ text }: { text: string }) => ({
     text: text.toUpperCase(),
-    at: new Set([new Date(0)]),
+    at: [new Date(0).toISOString()],
   }));
   await rig.work({ shout: shout.run });
   const result = await client.start(shout, { text: "hi" }).result({ timeoutMs: 2 ** 32 });

@@ -2,9 +2,8 @@
 
 import { readFileSync } from "node:fs";
 import { expect, expectTypeOf, test } from "vitest";
-import { reassignedParameter } from "../src/conversations/assignments.js";
 import { patch } from "../src/conversations/patches.js";
-import { App, conversationKey, newMessages, Permanent, sleep } from "../src/index.js";
+import { App, conversationKey, newMessages, Permanent, runStep, sleep } from "../src/index.js";
 import {
   after,
   crashAtEveryBoundary,
@@ -51,36 +50,10 @@ test("a patch stays within the limit on copies", async () => {
   expect((await runTurn(grow, "go", { state: initial() })).state).toEqual(state([LONG, 1]));
 });
 
-test.each([
-  ["async (s, m) => { s = [...s, m]; }", "s"],
-  ["s => s = 1", "s"],
-  ["function (s) { if (s) { s = s.slice(1); } }", "s"],
-  ["(s) => { list.map((s) => s); run(() => { s = []; }); }", "s"],
-  ["(s) => { let a; [a, ...s] = s; }", "s"],
-  ["(s) => { ({ s } = trim(s)); }", "s"],
-  ["({ list, n: count }) => { list.push(count++); }", "count"],
-  [
-    "(s = [], m) => { m = s == 1; s.n = 1; ++s.n; s[0] = 's = 1'; other.s = s; map[s] = 1; }",
-    undefined,
-  ],
-  ["(s) => { [s[0], s[1]] = [s[1], s[0]]; [s.a] = list; }", undefined],
-  ["(s) => { const { s: a } = b, c = s; { let x = 1, s = 2; s++; } }", undefined],
-  [
-    "(s) => { for (let s = 0; s < 2; s++) s += 1; list.map((s = 1) => s++); list.map(s => s++); }",
-    undefined,
-  ],
-  ["(s) => { try {} catch (s) { s = 1; } class A { s = 1 } function f(s) { s = 1; } }", undefined],
-])("the reassigned parameter of %s", (source, expected) => {
-  expect(reassignedParameter(new Function(`return ${source}`)())).toBe(expected);
-});
-
 test("invalid definitions are refused", () => {
-  const count = ({ turns }: { turns: number }) => ++turns;
-  expect(() => app.conversation("a", count, { state: () => ({ turns: 0 }) })).toThrow(
-    "assigns to `turns`",
-  );
+  const count = (state: { turns: number }) => ++state.turns;
   // @ts-expect-error: an object needs the option `state`
-  expect(() => app.conversation("a", count, {})).toThrow();
+  new App().conversation("a", count, {});
   // @ts-expect-error: not a function
   expect(() => app.conversation("a", () => {}, { state: [] })).toThrow(
     "state: expected a function",
@@ -115,6 +88,11 @@ test("a stopped turn keeps its changes, and a failed one does not", async () => 
   const failed = await runTurn(chat, "fail", { state: ["a"], check: false });
   expect(failed).toMatchObject({ status: "failed", state: ["a"] });
   await expect(runTurn(chat, "costly")).rejects.toThrow(TaskStuck);
+});
+
+test("a closure's change to the state is saved", async () => {
+  const adding = app.conversation("adding", (state) => runStep("add", () => state.push(1)));
+  expect((await crashAtEveryBoundary(adding, "a")).state).toEqual([1]);
 });
 
 test("only steering turns read messages", async () => {

@@ -234,9 +234,8 @@ test.each<[string, () => unknown, (state: unknown[]) => unknown]>([
   ["state[0]: expected data", () => [], (state) => state.push(() => {})],
   ["state.count: the state is an array", () => [], (state) => Object.assign(state, { count: 1 })],
   ["summarise old messages", () => [], (state) => state.push("x".repeat(16 << 20))],
-  ["changed inside step add-1", () => [], (state) => runStep("add", () => state.push(1))],
   [
-    "after it had returned",
+    "returned without awaiting a-1",
     () => [],
     (state) => void runStep("a", () => 1).then((it) => state.push(it)),
   ],

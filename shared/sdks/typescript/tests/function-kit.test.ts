@@ -99,13 +99,15 @@ test.each(["reject", true, null, {}, { reject: false }])("%j is not an approval"
 });
 
 test("crashes reveal varying arguments and state kept outside the journal", async () => {
-  const varying = taskOf(() => call("echo", Math.random()));
+  let runs = 0;
+  const varying = taskOf(() => call("echo", runs++));
   const fakes = { echo: () => 1 };
   await expect(crashAtEveryBoundary(varying, {}, { fakes })).rejects.toThrow(
     /echo-1 was called with/,
   );
+  let total = 0;
   const assigning = taskOf(async () => {
-    let total = 0;
+    total = 0;
     await runStep("add", () => total++);
     return total;
   });
@@ -147,7 +149,7 @@ test("durations have the grammar of the server", async () => {
     expect([elapsedMs, after(text).ms], text).toEqual([expected * 60_000, elapsedMs]);
   }
   for (const text of ["", "5", "1 month", "30m1h", "1.h", "P", "P1M", "P1DT"]) {
-    await expect(nap(text), text).rejects.toThrow("the server rejected a call");
+    await expect(nap(text), text).rejects.toThrow("invalid duration");
     expect(() => after(text), text).toThrow("invalid duration");
   }
 });
@@ -230,13 +232,10 @@ test("a second input is explained", async () => {
   await expect(runTask(taskOf(misuse))).rejects.toThrow("join() takes one input");
 });
 
-test("an unawaited call causes a warning, but the loser of a race does not", async () => {
-  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
-  onTestFinished(() => warn.mockRestore());
+test("an unawaited call is an error, but the loser of a race is not", async () => {
   await runTask(taskOf(() => patched("v2") && Promise.race([sleep(1), sleep(2)])));
-  expect(warn).not.toHaveBeenCalled();
-  await runTask(taskOf(() => void runStep("pay", () => 1)));
-  expect(warn.mock.calls).toEqual([[expect.stringContaining("without awaiting pay-1")]]);
+  const forgetful = taskOf(() => void runStep("pay", () => 1));
+  await expect(runTask(forgetful)).rejects.toThrow("without awaiting pay-1");
 });
 
 test("delayed answers race native timers in skipped time", async () => {
@@ -295,8 +294,10 @@ test.each<[string, () => Promise<unknown>]>([
       return crypto.subtle.deriveBits(algorithm, key, 8);
     },
   ],
-])("no time is skipped while the code waits for %s", async (_, work) => {
-  const job = taskOf(() => Promise.race([work().then(() => "done"), sleep("1h")]));
+])("no time is skipped while a step waits for %s", async (_, work) => {
+  const job = taskOf(() =>
+    Promise.race([runStep("work", () => work().then(() => "done")), sleep("1h")]),
+  );
   expect(await runTask(job)).toMatchObject({ output: "done", elapsedMs: 0 });
 });
 

@@ -1,10 +1,10 @@
 // A call that has lost a race holds its repeat, although it was not cancelled.
 
 import { expect, test } from "vitest";
-import { App, sleep, waitForSignal } from "../src/index.js";
+import { App, race, sleep, waitForSignal } from "../src/index.js";
 import { after, runTask } from "../src/testing.js";
 import { AgentRig } from "./ai/agent-rig.js";
-import { until } from "./rig.js";
+import { gate, until } from "./rig.js";
 
 type Pay = () => Promise<unknown>;
 type Program = (pay: Pay) => Promise<unknown>;
@@ -27,11 +27,7 @@ async function countPayments(first: Program, delay: string): Promise<number> {
 const LOSING: Record<string, Program> = {
   race: (pay) => Promise.race([pay(), sleep("1s")]),
   "native timer": (pay) => Promise.race([pay(), new Promise((end) => setTimeout(end, 1000))]),
-  "hand-written race": (pay) =>
-    new Promise((resolve, reject) => {
-      pay().then(resolve, reject);
-      sleep("1s").then(resolve);
-    }),
+  "race()": (pay) => race(pay, () => sleep("1s")),
   "logging callback": (pay) => {
     const call = pay();
     void call.then((it) => JSON.stringify(it));
@@ -66,6 +62,15 @@ test.each(Object.keys(LOSING))(
   },
 );
 
+test("a repeat is held while the loser of a hand-written race is open", async () => {
+  const program: Program = (pay) =>
+    new Promise((resolve, reject) => {
+      pay().then(resolve, reject);
+      sleep("1s").then(resolve);
+    });
+  await expect(countPayments(program, "1s")).rejects.toThrow(/pay-2: .*\(effect_changed\)/);
+});
+
 const INTENDED: [string, number, Program][] = [
   [
     "pool",
@@ -75,7 +80,6 @@ const INTENDED: [string, number, Program][] = [
       for (let count = 0; count < 5; count++) {
         const call: Promise<unknown> = pay().finally(() => running.delete(call));
         running.add(call);
-        await sleep("2s");
         if (running.size === 2) await Promise.race(running);
       }
       await Promise.all(running);
@@ -91,16 +95,6 @@ const INTENDED: [string, number, Program][] = [
       await call;
     },
   ],
-  [
-    "late read of a helper",
-    2,
-    async (pay) => {
-      const helper = (async () => [await pay()])();
-      await Promise.race([helper, sleep("1s")]);
-      await sleep("1m");
-      await helper;
-    },
-  ],
   ["winner", 2, (pay) => Promise.race([pay(), sleep("1m")])],
   ["background", 2, async (pay) => void pay().catch(() => {})],
 ];
@@ -113,22 +107,27 @@ test.each(INTENDED)(
 );
 
 test("a replay on another worker finds the abandoned call", async () => {
-  const [app, paid] = [rig.app(), [] as number[]];
-  const pay = app.step("pay", (cents: number) => paid.push(cents), {
-    effect: "irreversible",
-    queue: "bank",
-  });
+  const [app, paid, released] = [rig.app(), [] as number[], gate()];
+  const send = async (cents: number) => {
+    const count = paid.push(cents);
+    await released.opened;
+    return count;
+  };
+  const pay = app.step("pay", send, { effect: "irreversible", queue: "bank" });
   const job = app.task("impatient", async () => {
-    await Promise.race([pay(5), sleep("10ms")]);
+    await Promise.race([pay(5), waitForSignal("late")]);
     await waitForSignal("again");
     return pay(5);
   });
   const stop = rig.serve(app, { queues: ["default"] });
+  rig.serve(app, { queues: ["bank"] });
   await rig.online(job.name);
   const handle = await job.start();
+  await until(() => paid.length);
+  await handle.signal("late");
   await rig.suspended(handle.id, "signal.again-1");
   await stop();
-  rig.serve(app, { queues: ["bank"] });
+  released.open();
   await until(async () => (await rig.client.step(handle.id, "pay-1")).state === "succeeded");
   await handle.signal("again");
   rig.serve(app, { queues: ["default"] });

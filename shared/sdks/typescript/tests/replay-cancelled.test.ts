@@ -1,13 +1,10 @@
 // Calls that are cancelled before they are sent. They have no record, only a gap in the IDs.
 
 import { stat } from "node:fs/promises";
-import { describe, expect, test, vi } from "vitest";
+import { describe, expect, test } from "vitest";
 import { App, continueAsNew, sleep, waitForSignal } from "../src/index.js";
-import { after, crashAtEveryBoundary } from "../src/testing.js";
+import { after, crashAtEveryBoundary, replay, runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
-
-// Each sweep has hundreds of runs, which take minutes on a busy machine.
-vi.setConfig({ testTimeout: 600_000 });
 
 const rig = new FunctionRig();
 const UNCACHED = { cache: { functions: 0 } };
@@ -16,8 +13,8 @@ const ABORTS = ["before", "at once", "after the next", "after all", "in reverse"
 interface Program {
   /** Each letter is a call with that argument. The calls in upper case are cancelled. */
   shape: string;
-  /** Whether the calls directly follow I/O, which gives them ranks. */
-  isRanked: boolean;
+  /** Whether I/O comes earlier, after which calls are matched by their arguments. */
+  followsIo: boolean;
   abort: (typeof ABORTS)[number];
 }
 
@@ -31,9 +28,8 @@ function words(length: number): string[] {
 /** Returns code that reports the order of its events, and the step behind each result. */
 function interpreter(app: App) {
   const work = app.step("work", (_: { letter: string }, { step }) => step);
-  return async ({ shape, isRanked, abort }: Program) => {
-    await stat("."); // After I/O, calls are matched by their traces.
-    if (!isRanked) await sleep(1);
+  return async ({ shape, followsIo, abort }: Program) => {
+    if (followsIo) await stat(".").then(() => sleep(2));
     const order: (number | "nap")[] = [];
     const cancels: (() => void)[] = [];
     const nap = sleep(1).then(() => order.push("nap"));
@@ -63,24 +59,27 @@ function expected({ shape, abort }: Program) {
   };
 }
 
-describe.each([true, false])("with ranks: %s", (isRanked) => {
+describe.each([true, false])("after I/O: %s", (followsIo) => {
   test.each(ABORTS)(
     "a replay repeats the results and their order when calls are cancelled %s",
     async (abort) => {
       const app = new App();
       const job = app.task("job", interpreter(app));
       for (const shape of SHAPES) {
-        const program = { shape, isRanked, abort };
-        const { output } = await crashAtEveryBoundary(job, program);
+        const program = { shape, followsIo, abort };
+        const { output, journal } = await (shape.length > 2 ? runTask : crashAtEveryBoundary)(
+          job,
+          program,
+        );
         expect(output, shape).toEqual(expected(program));
+        expect(await replay(job, journal), shape).toMatchObject({ output });
       }
     },
   );
 
   test("a call that was sent keeps its record beside identical ones that were not", async () => {
     const job = new App().task("job", async (letters: { shape: string }) => {
-      await stat(".");
-      if (!isRanked) await sleep(1);
+      if (followsIo) await stat(".").then(() => sleep(2));
       const [early, late] = [new AbortController(), new AbortController()];
       const order: unknown[] = [];
       const signals: Record<string, AbortSignal> = { e: early.signal, l: late.signal };
@@ -100,17 +99,17 @@ describe.each([true, false])("with ranks: %s", (isRanked) => {
     }
   });
 
-  const program = { shape: "aAa", isRanked, abort: "after all" } as const;
+  const program = { shape: "aAa", followsIo, abort: "after all" } as const;
 
   test("a child task and a continuation replay", async () => {
     const app = rig.app();
     const run = interpreter(app);
-    const child = app.task(`child-${isRanked}`, async () => {
+    const child = app.task(`child-${followsIo}`, async () => {
       const outcome = await run(program);
       await sleep(200);
       return outcome;
     });
-    const job = app.task(`parent-${isRanked}`, async ({ first }: { first?: unknown }) => {
+    const job = app.task(`parent-${followsIo}`, async ({ first }: { first?: unknown }) => {
       if (!first) return continueAsNew({ first: await child() });
       const outcome = await run(program);
       await sleep(200);
@@ -120,12 +119,12 @@ describe.each([true, false])("with ranks: %s", (isRanked) => {
     expect(await rig.result(await job.start({}))).toEqual([expected(program), expected(program)]);
   });
 
-  test("a rewind replays, and so does a deployment that shifts the ranks", async () => {
+  test("a rewind replays, and so does a deployment with more I/O", async () => {
     const deploy = (hasMoreIo: boolean) => {
       const app = rig.app();
       const run = interpreter(app);
-      const job = app.task(`deployed-${isRanked}`, async () => {
-        if (hasMoreIo) await Promise.all([stat("."), stat(".")]);
+      const job = app.task(`deployed-${followsIo}`, async () => {
+        if (hasMoreIo && followsIo) await Promise.all([stat("."), stat(".")]);
         const outcome = await run(program);
         await waitForSignal("go");
         return outcome;

@@ -6,7 +6,16 @@ import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { setImmediate as tick } from "node:timers/promises";
 import { expect, test, vi } from "vitest";
-import { currentAttempt, Permanent, runStep, sleep, uuid, waitForSignal } from "../src/index.js";
+import {
+  currentAttempt,
+  Permanent,
+  runStep,
+  scope,
+  sleep,
+  uuid,
+  waitForSignal,
+} from "../src/index.js";
+import { runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 import { gate, listen, until } from "./rig.js";
 
@@ -34,17 +43,17 @@ function semaphore(permits: number): Limit {
 }
 
 /** Runs each callback in the context of the one before it. */
-function queue(
-  run: (work: () => Promise<unknown>, resolve: (value: never) => void) => Promise<unknown>,
-): Limit {
+function queue(): Limit {
   const jobs: (() => void)[] = [];
   return (work) =>
     new Promise((resolve) => {
       const job = () =>
-        void run(work, resolve).finally(() => {
-          jobs.shift();
-          jobs[0]?.();
-        });
+        void work()
+          .then(resolve as never)
+          .finally(() => {
+            jobs.shift();
+            jobs[0]?.();
+          });
       if (jobs.push(job) === 1) job();
     });
 }
@@ -71,13 +80,13 @@ async function io(index: number, run: number): Promise<void> {
   for (const _ of range(1 + 4 * (run === 0 ? index : 3 - index))) await readFile("package.json");
 }
 
-test("closures that follow I/O receive their own results", async () => {
+test("closures that follow I/O receive their own results in scopes", async () => {
   const ran: number[] = [];
   const results = await runTwice("after-io", (run) =>
     Promise.all(
       range(4).map(async (index) => {
         await io(index, run);
-        return runStep("work", () => ran.push(index) && index);
+        return scope(`item-${index}`, () => runStep("work", () => ran.push(index) && index));
       }),
     ),
   );
@@ -85,28 +94,12 @@ test("closures that follow I/O receive their own results", async () => {
   expect(ran).toHaveLength(4);
 });
 
-test("a pool whose workers take their items after I/O does not swap them", async () => {
-  const results = await runTwice("pool", async (run) => {
-    const items = range(4);
-    const done: number[] = [];
-    const step = (work: () => number) => runStep("work", () => work());
-    const work = async (worker: number) => {
-      await io(worker, run);
-      const item = items.shift() as number;
-      done[item] = await step(() => item);
-    };
-    await Promise.all(range(4).map(work));
-    return done;
-  });
-  expect(results).toEqual([range(4), range(4)]);
-});
-
-test("identical calls that follow I/O stay with their branches", async () => {
-  const [first, second] = await runTwice("twins", async (run) => {
-    await readFile("package.json");
-    return Promise.all(range(4).map((index) => io(index, run).then(() => uuid())));
-  });
-  expect(second).toEqual(first);
+test.each<[string, (index: number) => Promise<unknown>]>([
+  ["closures", (index) => runStep("work", () => index)],
+  ["values", () => uuid()],
+])("identical %s that follow I/O are refused", async (_, make) => {
+  const body = () => Promise.all(range(4).map((index) => io(index, 0).then(() => make(index))));
+  await expect(runTask(rig.app().task("twins", body))).rejects.toThrow(/told apart.*scope\(/);
 });
 
 test("open calls that follow I/O are matched by their arguments", async () => {
@@ -144,7 +137,7 @@ test("combinators, generators and a limiter replay in the same order", async () 
   expect(second).toEqual(first);
 });
 
-test("a function does not suspend while fetch is under way", async () => {
+test("a fetch that ends after a suspension resumes the function", async () => {
   const app = rig.app();
   const reply = gate();
   const requested = gate();
@@ -155,20 +148,17 @@ test("a function does not suspend while fetch is under way", async () => {
     }),
   )}`;
   const get = (path: string) => fetch(url + path).then((response) => response.text());
-  let runs = 0;
   const job = app.task("fetching", async () => {
-    runs++;
     await get("/warm");
     const text = await Promise.race([waitForSignal("never"), get("/slow")]);
     return [text, await waitForSignal("go")];
   });
   const task = await job.start();
-  rig.serve(app, UNCACHED);
+  rig.serve(app);
   await requested.opened;
   await until(async () => (await rig.client.journal(task.id)).open.length > 0);
   reply.open();
   await rig.suspended(task.id, "signal.go-1");
-  expect(runs).toBe(1);
   await task.signal("go", 1);
   expect(await rig.result(task)).toEqual(["body", 1]);
 });
@@ -198,7 +188,7 @@ test.each([1000, 0])("tasks share a limiter across retries (cache: %i)", async (
             if (n < 2 && index === 1 && currentAttempt().number === 1) throw new Error("busy");
             return ran.push(`${n}.${index}`) && `${n}.${index}`;
           };
-          return runStep("ask", work, { retry: { max_attempts: 2, backoff: "100ms" } });
+          return runStep(`ask${index}`, work, { retry: { max_attempts: 2, backoff: "100ms" } });
         }),
       ),
     ),
@@ -210,44 +200,23 @@ test.each([1000, 0])("tasks share a limiter across retries (cache: %i)", async (
   expect(ran).toHaveLength(12);
 });
 
-const QUEUES: Record<string, Parameters<typeof queue>[0]> = {
-  callback: (work, resolve) => work().then(resolve as never),
-  await: async (work, resolve) => resolve((await work()) as never),
-  adoption: (work, resolve) => {
-    const result = (async () => work())();
-    resolve(result as never);
-    return result;
-  },
-};
-
-test.each([...Object.keys(QUEUES), "bound"])(
-  "a shared queue (%s) mixes no contexts",
-  async (kind) => {
-    const app = rig.app();
-    const limit = queue(QUEUES[kind] ?? (QUEUES.callback as never));
-    const queued = gate();
-    let count = 0;
-    const send = app.step("send", () => queued.opened);
-    const job = app.task(`queued-${kind}`, async () => {
-      const work = async () => void (await send());
-      const sent = limit(kind === "bound" ? AsyncResource.bind(work) : work);
-      if (++count === 2) queued.open();
-      await sent;
-      if (kind !== "bound") await sleep(200);
-    });
-    rig.serve(app);
-    const first = await job.start();
-    await until(() => count === 1);
-    const second = await job.start();
-    if (kind !== "bound") await expect(first.result()).rejects.toThrow(/in the context of task/);
-    else {
-      for (const task of [first, second]) {
-        await rig.result(task);
-        expect((await rig.client.journal(task.id)).entries).toMatchObject([{ step: "send-1" }]);
-      }
-    }
-  },
-);
+test("a shared queue runs bound callbacks in their own tasks", async () => {
+  const [app, limit, queued] = [rig.app(), queue(), gate()];
+  let count = 0;
+  const send = app.step("send", () => queued.opened);
+  const job = app.task("queued", async () => {
+    const sent = limit(AsyncResource.bind(async () => void (await send())));
+    if (++count === 2) queued.open();
+    await sent;
+  });
+  rig.serve(app);
+  const first = await job.start();
+  await until(() => count === 1);
+  for (const task of [first, await job.start()]) {
+    await rig.result(task);
+    expect((await rig.client.journal(task.id)).entries).toMatchObject([{ step: "send-1" }]);
+  }
+});
 
 test("local steps see the caller's AsyncLocalStorage values", async () => {
   const app = rig.app();

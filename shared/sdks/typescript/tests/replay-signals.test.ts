@@ -1,7 +1,7 @@
 // Each signal reaches the code once and in order, however its wait is raced.
 
-import { expect, onTestFinished, test, vi } from "vitest";
-import { sleep, waitForSignal } from "../src/index.js";
+import { expect, test } from "vitest";
+import { race, sleep, waitForSignal } from "../src/index.js";
 import { after, crashAtEveryBoundary, runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 import { until } from "./rig.js";
@@ -16,28 +16,24 @@ const receiveIndirectly = async () => await receive();
 const RACES: Record<string, (other: Promise<undefined>) => Promise<number | undefined>> = {
   bare: (other) => Promise.race([waitForSignal<number>("x"), other]),
   mapped: (other) => Promise.race([waitForSignal<number>("x").then(Number).finally(Date), other]),
-  helpers: (other) => Promise.race([receiveIndirectly(), other]),
-  nested: (other) => Promise.any([Promise.all([receive()]).then(([n]) => n), other]),
-  manual: (other) =>
-    new Promise((resolve) => {
-      void waitForSignal<number>("x").then((n) => resolve(n));
-      void other.then(resolve);
-    }),
+  "race()": (other) => race(receiveIndirectly, () => other),
+  nested: (other) =>
+    Promise.any([Promise.all([waitForSignal<number>("x")]).then(([n]) => n), other]),
   aborted: async (other) => {
-    const race = new AbortController();
-    const wait = waitForSignal<number>("x", { signal: race.signal });
-    return Promise.race([wait, other]).finally(() => race.abort());
+    const losers = new AbortController();
+    const wait = waitForSignal<number>("x", { signal: losers.signal });
+    return Promise.race([wait, other]).finally(() => losers.abort());
   },
 };
 
 test.each(Object.entries(RACES))(
   "a wait that lost its race (%s) takes no signal",
-  async (name, race) => {
+  async (name, receiveBefore) => {
     const app = rig.app();
-    const job = app.task(`race-${name}`, async () => {
+    const job = app.task(`race-${name.length}-${name[0]}`, async () => {
       const received: number[] = [];
       for (let round = 0; received.length < 3; round++) {
-        const n = await race(sleep(round < 2 ? 1 : "1h").then(() => undefined));
+        const n = await receiveBefore(sleep(round < 2 ? 1 : "1h").then(() => undefined));
         if (n !== undefined) received.push(n);
         if (round === 1) await waitForSignal("resume");
       }
@@ -168,21 +164,23 @@ test.each(["fresh", "hoisted"])("signals of two names arrive in order (%s wait)"
   expect(await rig.result(task)).toEqual([1, 2, 3, "stop"]);
 });
 
-test("a callback that sets a flag still runs after its race", async () => {
-  const job = rig.app().task("flag", async () => {
-    let isStopped = false;
-    let rounds = 0;
-    await Promise.race([
-      waitForSignal("stop").then(() => {
-        isStopped = true;
-      }),
-      sleep("1s"),
-    ]);
-    for (; !isStopped && rounds < 8; rounds++) await sleep("2s");
-    return rounds;
+test.each<[string, (inbox: unknown[]) => (n: unknown) => unknown]>([
+  ["an expression", (inbox) => (n) => inbox.push(n)],
+  [
+    "a block",
+    (inbox) => (n) => {
+      inbox.push(n);
+    },
+  ],
+])("the callback of a lost wait takes no signal, if it is %s", async (_, callbackOf) => {
+  const job = rig.app().task("callback", async () => {
+    const inbox: unknown[] = [];
+    await Promise.race([waitForSignal("x").then(callbackOf(inbox)), sleep("1s")]);
+    await sleep("1m");
+    return [inbox, await waitForSignal("x")];
   });
-  const scenario = { signals: { stop: [after("4s", null)] } };
-  expect((await crashAtEveryBoundary(job, {}, scenario)).output).toBe(2);
+  const scenario = { signals: { x: [after("4s", 1)] } };
+  expect((await crashAtEveryBoundary(job, {}, scenario)).output).toEqual([[], 1]);
 });
 
 test.each(["shared", "fresh", "none"])(
@@ -210,7 +208,7 @@ test.each(["shared", "fresh", "none"])(
   },
 );
 
-test.each([undefined, true, "stop"])(
+test.each([undefined, "stop"])(
   "a helper that sets a flag and returns %s still runs after its race",
   async (result) => {
     const app = rig.app();
@@ -236,96 +234,42 @@ test.each([undefined, true, "stop"])(
 /** The signals arrive between the races of `rounds`. */
 const BETWEEN = { signals: { x: [after("90s", 1), after("100s", 2), after("450s", 3)] } };
 
-async function rounds<T>(next: (round: number) => Promise<T>): Promise<T[]> {
-  const received: T[] = [];
-  for (let round = 0; round < 7; round++) {
-    const result = await Promise.race([next(round), sleep("1m")]);
-    if (result !== undefined) received.push(result as T);
+async function rounds(next: () => Promise<unknown>): Promise<unknown[]> {
+  const received: unknown[] = [];
+  for (let round = 0; round < 6; round++) {
+    const result = await next();
+    if (result !== undefined) received.push(result);
     await sleep("1m");
   }
   return received;
 }
 
-const HELPERS: Record<string, [() => Promise<unknown>, unknown[]]> = {
-  payload: [receiveIndirectly, [1, 2, 3]],
-  boolean: [async () => (await receive()) > 1, [false, true, true]],
-  label: [() => (async () => void (await receive()))().then(() => "x"), ["x", "x", "x"]],
-  pair: [async () => [await receive(), await receive()], [[1, 2]]],
-};
+test("a helper that loses race() leaves its signal to the next wait", async () => {
+  const next = () => race(receiveIndirectly, () => sleep("1m"));
+  const job = rig.app().task("withdrawn", () => rounds(next));
+  expect((await crashAtEveryBoundary(job, {}, BETWEEN)).output).toEqual([1, 2, 3]);
+});
 
-test.each(Object.entries(HELPERS))(
-  "an abandoned helper (%s) passes its signal on",
-  async (_, [helper, expected]) => {
-    const job = rig.app().task("abandoned", () => rounds(helper));
-    expect((await crashAtEveryBoundary(job, {}, BETWEEN)).output).toEqual(expected);
-  },
-);
-
-test("a helper that returns nothing consumes its signal, with a warning if it is called again", async () => {
-  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
-  onTestFinished(() => warn.mockRestore());
-  const job = rig.app().task("collect", async () => {
-    const received: number[] = [];
-    await rounds(async () => void received.push(await receive()));
-    return received;
+const manual = () =>
+  new Promise((resolve) => {
+    void waitForSignal("x").then(resolve);
+    void sleep("1m").then(resolve);
   });
-  expect((await runTask(job, {}, BETWEEN)).output).toEqual([1, 2, 3]);
-  expect(warn).toHaveBeenCalledWith(expect.stringContaining("returned nothing"));
+
+test.each<[string, () => Promise<unknown>, object]>([
+  ["has taken a signal", () => Promise.race([receive(), sleep("1m")]), BETWEEN],
+  ["is still waiting", () => Promise.race([receiveIndirectly(), sleep("1m")]), {}],
+  ["is a callback", manual, {}],
+])("waiting again is refused if the loser of a native race %s", async (_, next, scenario) => {
+  const job = rig.app().task("abandoned", () => rounds(next));
+  await expect(runTask(job, {}, scenario)).rejects.toThrow("Only race() and timeout() withdraw");
 });
 
 test("a helper that is raced again keeps its signal", async () => {
   const job = rig.app().task("kept", async () => {
     const first = receive();
     await Promise.race([first, sleep("1m")]);
-    await sleep("35s");
     return [await Promise.race([first, sleep("1m")]), await receive()];
   });
   expect((await crashAtEveryBoundary(job, {}, BETWEEN)).output).toEqual([1, 2]);
-});
-
-test("the calls of an abandoned helper run once for each signal", async () => {
-  const app = rig.app();
-  const acknowledged: number[] = [];
-  const acknowledge = app.step("acknowledge", ({ n }: { n: number }) => acknowledged.push(n));
-  const next = async () => {
-    const n = await receive();
-    await null;
-    const count = await acknowledge({ n });
-    await waitForSignal("confirm");
-    return [n, count];
-  };
-  const job = app.task("acknowledged", async () => {
-    await Promise.race([next(), sleep(1)]);
-    await waitForSignal("resume");
-    return [await Promise.race([next(), sleep("1h")]), await next()];
-  });
-  const task = await job.start();
-  rig.serve(app, UNCACHED);
-  await rig.suspended(task.id, "signal.resume-1");
-  for (const n of [1, 2]) await task.signal("x", n);
-  await rig.suspended(task.id, "signal.confirm-1");
-  await task.signal("resume");
-  await rig.suspended(task.id, "sleep-2");
-  for (const _ of [1, 2]) await task.signal("confirm");
-  expect(await rig.result(task)).toEqual([
-    [1, 1],
-    [2, 2],
-  ]);
-  expect(acknowledged).toEqual([1, 2]);
-});
-
-test("a signal that would be handled twice fails the task", async () => {
-  const app = rig.app();
-  const store = app.step("store", (input: { n: number; round: number }) => input);
-  const changed = app.task("changed", () =>
-    rounds(async (round) => await store({ n: await receive(), round })),
-  );
-  await expect(runTask(changed, {}, BETWEEN)).rejects.toThrow("already called store");
-  const reread = app.task("reread", async () => {
-    const first = receive();
-    await Promise.race([first, sleep("1m")]);
-    await sleep("35s");
-    return [await receive(), await first];
-  });
-  await expect(runTask(reread, {}, BETWEEN)).rejects.toThrow("a later wait had received it too");
 });

@@ -2,7 +2,7 @@
 
 import { stat } from "node:fs/promises";
 import { setTimeout as delay } from "node:timers/promises";
-import { expect, onTestFinished, test, vi } from "vitest";
+import { expect, test, vi } from "vitest";
 import { CallCancelled, call, Permanent, runStep, sleep, waitForSignal } from "../src/index.js";
 import { runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
@@ -16,7 +16,7 @@ const SIGNALS: Record<string, (ms: number) => AbortSignal> = {
   any: (ms) => AbortSignal.any([new AbortController().signal, AbortSignal.timeout(ms)]),
   controller: (ms) => {
     const controller = new AbortController();
-    setTimeout(() => controller.abort(), ms).unref();
+    setTimeout(() => controller.abort(), ms);
     return controller.signal;
   },
 };
@@ -68,16 +68,15 @@ test("a race against a timer withdraws an approval, until the call is awaited ag
   expect(body).toHaveBeenCalledTimes(1);
 });
 
-test("a withdrawn idempotent call is not made again under a new key", async () => {
+test("a timer with unref() cannot cancel a call", async () => {
   const app = rig.app();
-  const send = app.step("send-approved", () => 1, { approval: true, effect: "idempotent" });
-  const job = app.task("rekeyed", async () => {
-    const sending = send();
-    await Promise.race([sending, delay(400)]);
-    await sleep("1s");
-    return sending.catch((error) => error.message);
+  const job = app.task("background", () => {
+    const controller = new AbortController();
+    setTimeout(() => controller.abort(), 1).unref();
+    const slow = () => delay(200);
+    return runStep("slow", slow, { signal: controller.signal });
   });
-  expect((await runTask(job, {})).output).toContain("could repeat its effect");
+  await expect(runTask(job)).rejects.toThrow("remove unref()");
 });
 
 test.each(["irreversible", "idempotent"] as const)(
@@ -90,18 +89,16 @@ test.each(["irreversible", "idempotent"] as const)(
       const payment = pay();
       const first = await Promise.race([payment, delay(400, "late")]);
       await waitForSignal("go");
-      return [first, await payment.catch((error) => error.message)];
+      return [first, await payment];
     });
     const task = await job.start({}, { lease: { approve: [effect] } });
     rig.serve(app, UNCACHED);
     await rig.suspended(task.id, "signal.go-1");
     expect((await rig.client.journal(task.id)).open).toEqual(["signal.go-1"]);
     await task.signal("go");
-    const isRepeated = effect === "irreversible";
-    if (isRepeated) await rig.answer(task.id, `${pay.name}-2`, "approve");
-    const outcome = isRepeated ? "paid" : expect.stringContaining("could repeat its effect");
-    expect(await rig.result(task)).toEqual(["late", outcome]);
-    expect(body).toHaveBeenCalledTimes(isRepeated ? 1 : 0);
+    await rig.answer(task.id, `${pay.name}-2`, "approve");
+    expect(await rig.result(task)).toEqual(["late", "paid"]);
+    expect(body).toHaveBeenCalledOnce();
   },
 );
 
@@ -128,9 +125,7 @@ test.each([
   },
 );
 
-test("a call of an unknown handler that loses a race against a timer causes a warning", async () => {
-  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
-  onTestFinished(() => warn.mockRestore());
+test("a race against a timer withdraws the approval of a call by name", async () => {
   const app = rig.app();
   const pay = app.step("pay", () => 1, { approval: true });
   const job = app.task("foreign", async () => {
@@ -140,7 +135,7 @@ test("a call of an unknown handler that loses a race against a timer causes a wa
   const task = await job.start();
   rig.serve(app);
   await rig.suspended(task.id, "signal.go-1");
-  expect(warn).toHaveBeenCalledWith(expect.stringContaining("even after a late approval"));
+  expect((await rig.client.journal(task.id)).open).toEqual(["signal.go-1"]);
 });
 
 test("a timeout that fails the function withdraws the approval", async () => {
@@ -178,9 +173,9 @@ test("branches that sleep for random times are observed in the same order", asyn
   const orders: string[][] = [];
   const job = app.task("jitter", async () => {
     const order: string[] = [];
-    const run = orders.push(order);
+    orders.push(order);
     const branch = async (n: number) => {
-      await delay(run === 1 ? 10 + 20 * n : 90 - 20 * n);
+      await delay(Math.random() * 90);
       order.push(`woke ${n}`, `${n} got ${await runStep("work", () => n)}`);
     };
     await Promise.all([0, 1, 2].map(branch));
@@ -195,12 +190,11 @@ test("branches that sleep for random times are observed in the same order", asyn
   expect(orders[0]).toEqual(expect.arrayContaining(["0 got 0", "1 got 1", "2 got 2"]));
 });
 
-test("short and cleared timers are not recorded", async () => {
+test("a cleared timer is not recorded", async () => {
   const app = rig.app();
   const job = app.task("free", async () => {
-    await delay(5);
     const guard = setTimeout(() => {}, 60_000);
-    await Promise.all([runStep("slow", () => delay(30)), delay(1)]);
+    await runStep("slow", () => delay(30));
     clearTimeout(guard);
     await waitForSignal("go");
   });
@@ -282,17 +276,6 @@ test("a timer that loses a race does not keep the process alive", async () => {
   expect(timer?.hasRef()).toBe(false);
 });
 
-test("an approval that stays open after its race against sleep() causes a warning", async () => {
-  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
-  onTestFinished(() => warn.mockRestore());
-  const app = rig.app();
-  const pay = app.step("pay", () => 1, { approval: true });
-  await runTask(
-    app.task("slept", () => Promise.race([pay(), sleep("1h")]).then(() => sleep("1d"))),
-  );
-  expect(warn.mock.calls).toEqual([[expect.stringContaining("pay-1 has lost a race")]]);
-});
-
 test("a new short timeout does not fire because another entry is waiting", async () => {
   const app = rig.app();
   const job = app.task("backlog", async () => {
@@ -326,7 +309,7 @@ test.each([
     const app = rig.app();
     const work = app.step("work", (_: { n: number }) => "worked");
     const job = app.task(`unsent-${name.length}`, async () => {
-      await stat("."); // After I/O, calls are matched by their traces.
+      if (next === 2) await stat("."); // After I/O, calls are matched by their arguments.
       const controller = new AbortController();
       if (isAborted) controller.abort();
       const first = work({ n: 1 }, { signal: controller.signal }).catch(() => "cancelled");

@@ -93,8 +93,10 @@ export class Interpreter {
     switch (kind) {
       case "call":
         return by_name ? sf.call(subject, does, options) : this.steps[subject](does, options);
-      case "closure":
-        return sf.runStep(subject, (attempt) => this.behave(subject, does, attempt), options);
+      case "closure": {
+        const self = sf.unrecorded(this);
+        return sf.runStep(subject, (attempt) => self.behave(subject, does, attempt), options);
+      }
       case "child":
         return this.child({ program: subject }, options);
       case "start":
@@ -112,7 +114,7 @@ export class Interpreter {
       case "all":
         return Promise.all(repeated().map((program) => this.run(program)));
       case "background":
-        for (const operation of repeated()) void this.begin(operation);
+        for (const operation of repeated()) void this.run([operation]);
         return Promise.resolve();
       case "race": {
         const losers = new AbortController();

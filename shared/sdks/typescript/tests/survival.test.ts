@@ -34,7 +34,7 @@ test("however a handler fails, only its attempt does", async () => {
     huge: "\ufffd!",
     delay: "slower",
     thenable: "RangeError: boom",
-    generator: "cannot encode output: expected data, found an instance of Generator",
+    generator: "cannot encode output: expected plain JSON",
     overflow: "Maximum call stack",
     timer: "RangeError: boom",
     rejection: "RangeError: boom",

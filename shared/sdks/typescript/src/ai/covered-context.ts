@@ -6,10 +6,17 @@
 import type { Snapshot } from "../codec.js";
 import { EncodingError } from "../errors.js";
 import { misuse } from "../functions/context.js";
+import {
+  applyEdit,
+  difference,
+  type Entries,
+  entriesOf,
+  isObject,
+  kindOf,
+} from "../functions/own-data/kinds.js";
+import { isUnrecorded } from "../functions/own-data/ownership.js";
 import { packExact } from "../values/pack.js";
 import { isRecord } from "../values/unpack.js";
-import { applyEdit, difference, type Entries, entriesOf, isObject, kindOf } from "./state/kinds.js";
-import { isUnrecorded } from "./state/liveness.js";
 
 /** Leaves room for the tool's schema in the server's limit of 64 KiB. */
 const CONTEXT_BYTES_MAX = 48 * 1024;

@@ -14,17 +14,17 @@ import { outputOf } from "../functions/call.js";
 import type { JournalEntry } from "../functions/protocol.js";
 import { ModelError, retryAfterMs } from "../models/failures.js";
 import { jsonOf } from "./results.js";
-import { Classes } from "./state/classes.js";
 import {
   asFailure,
   attach,
+  classesWith,
   describeThrown,
   isError,
   rebuild,
   storedFailure,
 } from "./stored-errors.js";
 
-const CLASSES = new Classes();
+const CLASSES = classesWith([]);
 
 /** The errors of the AI SDK that say that a response was damaged, rather than a request wrong. */
 const DAMAGED = /^AI_(EmptyResponseBody|InvalidResponseData|JSONParse|TypeValidation)Error$/;
@@ -70,7 +70,7 @@ export function readReply(entry: JournalEntry): unknown {
     return outputOf(entry);
   } catch (failure) {
     const stored = failure instanceof CallFailed && storedFailure(failure);
-    const error = stored && rebuild(stored.thrown, CLASSES);
+    const error = stored && rebuild(stored.thrown, CLASSES, failure);
     if (!isError(error) || !(failure instanceof CallFailed)) throw failure;
     if (!(error as ProviderError).isRetryable) throw asFailure(error, failure);
     // The step has used up its retries, and the AI SDK must not add its own.

@@ -5,12 +5,10 @@
 
 import * as ai from "ai";
 import { shared } from "../copies.js";
-import { type Closure, scopesOf } from "../functions/captures.js";
 import { activeAttempt, activeTask, misuse } from "../functions/context.js";
 import { LOCAL_TASK } from "../functions/direct-calls.js";
 import type { Execution } from "../functions/execution.js";
-import { sourceOf } from "../functions/source.js";
-import { delegateOf, isDefinition } from "./delegate.js";
+import { delegateOf } from "./delegate.js";
 import type { CallContext, Request } from "./provider-types.js";
 import type { ToolCall } from "./tool-call.js";
 
@@ -26,7 +24,7 @@ export const IS_V7 = EXPORTS.has("registerTelemetry");
 const TEXT_OPERATION = /^ai\.(generate|stream)(Text|Object)$/;
 
 interface Tool {
-  execute?: Closure;
+  execute?: unknown;
   needsApproval?: unknown;
   [HANDLING]?: "step" | "task code";
   [SENSITIVE]?: string[];
@@ -50,11 +48,9 @@ class Watch {
   openSteps = 0;
   /** The number of the task's model calls that belong to no unfinished step. */
   earlierCalls = 0;
-  /** The names of the tools that an event has shown, or that have caused a warning. */
+  /** The names of the tools that an event has shown. */
   readonly checkedTools = new Set<string>();
   readonly sensitive = new Set<string>();
-  hasEvents = false;
-  hasTimeout = false;
 
   constructor(readonly execution: Execution) {
     execution.returnChecks.push(() => {
@@ -132,28 +128,18 @@ export function noteModelCall(execution: Execution, { prompt, tools = [] }: Requ
   for (const part of last?.content ?? []) {
     if (part.type === "tool-result") watch.unhandled.delete(part.toolCallId);
   }
-  for (const { type, name } of tools) {
-    if (type !== "function" || toolNames.has(name) || watch.checkedTools.has(name)) continue;
-    watch.checkedTools.add(name);
-    // Without events, it is unknown whether such a tool has `execute`.
-    if (!execution.isReplaying) execution.warn(unwrappedTool(name));
-  }
+  // Without events, it is unknown whether such a tool has `execute`.
+  const isUnknown = (name: string) => !toolNames.has(name) && !watch.checkedTools.has(name);
+  const unknown = tools.find(({ type, name }) => type === "function" && isUnknown(name));
+  if (!unknown || execution.wasPassed || execution.cleanup) return;
+  throw execution.refuse(misuse(unwrappedTool(unknown.name)));
 }
 
 /** Returns an error if the current step of the AI SDK has not called a wrapped model. */
 export function checkModel(execution: Execution): Error | undefined {
-  const { openSteps, earlierCalls, hasEvents } = watchOf(execution);
+  const { openSteps, earlierCalls } = watchOf(execution);
   if (execution.modelCalls > earlierCalls || execution.wasPassed) return undefined;
-  if (!hasEvents && !execution.isReplaying) execution.warn(unwrappedModel("a model"));
   return openSteps > 0 ? misuse(unwrappedModel("a model")) : undefined;
-}
-
-export function noteApproval(execution: Execution, tool: string): void {
-  if (!watchOf(execution).hasTimeout || execution.isReplaying) return;
-  execution.warn(
-    `the AI SDK's \`timeout\` keeps running while ${tool} waits for approval, and withdraws the ` +
-      "call; use the `timeout` options of durable() instead",
-  );
 }
 
 function watchOf(execution: Execution): Watch {
@@ -178,8 +164,6 @@ function checkSettings(watch: Watch, event: StartEvent): string | undefined {
     watch.checkedTools.add(name);
     for (const field of tool?.[SENSITIVE] ?? []) watch.sensitive.add(field);
   }
-  watch.hasEvents = true;
-  watch.hasTimeout = timeout !== undefined;
   if (!TEXT_OPERATION.test(operationId)) {
     return (
       `${operationId}() was called in a task's own code, which every replay repeats; ` +
@@ -215,23 +199,16 @@ function checkStep(watch: Watch, { model, content = [] }: StepEvent): string | u
   return undefined;
 }
 
-/** A tool that makes durable calls itself is meant to be part of the task's code. */
 function isCovered({ execute, needsApproval, [HANDLING]: handling }: Tool): boolean {
   if (handling || typeof execute !== "function") return true;
-  if (needsApproval) return false;
-  if (delegateOf(execute)) return true;
-  const scopes = scopesOf(execute)?.filter((it) => it.description !== "Global") ?? [];
-  return sourceOf(execute).uses.some(({ path }) => {
-    const [name] = path;
-    const value = scopes.find(({ object }) => Object.hasOwn(object, name))?.object[name];
-    return isDefinition(value) || /^(runStep|waitForSignal)$/.test(path.at(-1) as string);
-  });
+  return !needsApproval && delegateOf(execute) !== undefined;
 }
 
 function unwrappedTool(name: string): string {
   return (
     `the tool ${name} is not durable, so every replay would run it again, without approval; ` +
-    "pass it to durable({ model, tools }) or durableTools()"
+    "pass it to durable({ model, tools }) or durableTools(). If it calls steps itself, also give " +
+    "it the option `durable: false`"
   );
 }
 

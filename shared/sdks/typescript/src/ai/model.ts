@@ -1,6 +1,5 @@
 // Runs each call of a language model as a step.
 
-import { setImmediate } from "node:timers/promises";
 import { gateway, type LanguageModel, wrapLanguageModel } from "ai";
 import { Snapshot } from "../codec.js";
 import { CallCancelled } from "../errors.js";
@@ -9,12 +8,14 @@ import { activeAttempt, activeTask, type TaskScope } from "../functions/context.
 import { type StepOptions, stepFields } from "../functions/definitions.js";
 import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
+import { releaseStream } from "../functions/streams.js";
 import { Budget } from "../models/budget.js";
 import { MODEL_ATTEMPTS, refuseModelApproval, withUncertainEffect } from "../models/failures.js";
 import type { Fees } from "../models/fees.js";
 import { type Price, type Pricing, pricingOf } from "../models/prices.js";
 import { checkOptions } from "../options.js";
 import { expandCost } from "../plan.js";
+import { nextIteration } from "../real-timers.js";
 import { mergeSensitive } from "../values/sensitive.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
 import { attemptsWithTools, failureInStep, modelFailure, readReply } from "./failures.js";
@@ -207,28 +208,20 @@ class ModelSteps {
 
 function replay({ parts, ...metadata }: StreamedReply, signal: AbortSignal | undefined): Streamed {
   const all = [...originalParts(parts)];
-  // The AI SDK starts tools from here on, which the stream must not wait for one by one.
   const end = all.findIndex(
     (it) => it.type === "finish" || (it.type === "tool-call" && !it.providerExecuted),
   );
-  const paced = end < 0 ? all.length : end;
-  const pace = activeTask()?.execution.streams.open(
-    paced,
-    signal,
-    all[paced]?.type === "tool-call",
-  );
+  const execution = activeTask()?.execution;
+  const release = execution && releaseStream(execution, signal !== undefined);
   let next = 0;
-  const flush = (controller: ReadableStreamDefaultController<Part>) => {
+  const pull = async (controller: ReadableStreamDefaultController<Part>) => {
+    await (next < end ? release?.text : release?.rest);
+    if (release) signal?.throwIfAborted();
+    if (next < end) return controller.enqueue(all[next++] as Part);
     for (const part of all.slice(next)) controller.enqueue(part);
     controller.close();
   };
-  const pull = async (controller: ReadableStreamDefaultController<Part>) => {
-    await pace?.();
-    signal?.throwIfAborted();
-    if (next < paced) controller.enqueue(all[next++] as Part);
-    else flush(controller);
-  };
-  return { ...metadata, stream: new ReadableStream<Part>(pace ? { pull } : { start: flush }) };
+  return { ...metadata, stream: new ReadableStream<Part>({ pull }) };
 }
 
 /**
@@ -242,7 +235,7 @@ function broken(error: unknown, signal: AbortSignal | undefined): Streamed {
       if (signal?.aborted) throw error;
       controller.enqueue({ type: "error", error });
       // Breaking a stream drops the parts that are still on their way.
-      await (execution ? execution.hold(setImmediate) : setImmediate());
+      await (execution ? execution.hold(nextIteration) : nextIteration());
       throw error;
     },
   });

@@ -1,10 +1,8 @@
 // Stores a tool's result as readable JSON, and beside it the values that JSON cannot express.
 
-import { copy } from "../codec.js";
+import { copy, pathOf } from "../codec.js";
 import { fingerprint } from "../functions/identity.js";
-import { isAnnotated, isRecord } from "../values/unpack.js";
-import type { Changes } from "./state/changes.js";
-import type { Classes } from "./state/classes.js";
+import type { Classes } from "../functions/own-data/classes.js";
 import {
   GraphReader,
   GraphWriter,
@@ -12,62 +10,47 @@ import {
   isJsonPrimitive,
   type Node,
   Unrecordable,
-} from "./state/graph.js";
-import type { Path as StatePath } from "./state/inventory.js";
-import { applyEdit } from "./state/kinds.js";
-import { isOpaque } from "./state/liveness.js";
+} from "../functions/own-data/graph.js";
+import { applyEdit, kindOf } from "../functions/own-data/kinds.js";
+import { isData } from "../functions/own-data/ownership.js";
+import type { Patch } from "../functions/own-data/patch.js";
+import { codecOf } from "../values/codecs.js";
+import { isAnnotated, isRecord } from "../values/unpack.js";
 
 /** The server stores 64 levels, and a result is nested in the next model call. */
 const DEPTH_MAX = 48;
 
 type Path = (string | number)[];
 
-/** Finds the live objects that a replay has too, such as an agent that the tool captures. */
-export interface References {
-  pathOf(value: unknown): StatePath | undefined;
-  resolve(path: StatePath): unknown;
-}
-
 /** The field `$typescript` of a stored result. */
 export interface Annotations {
   /** The values whose JSON form is at each path. */
   exact?: [Path, Item, Node[]][] | undefined;
-  /** The same for live objects, with the fingerprint of that JSON. */
-  live?: [Path, StatePath, string][] | undefined;
-  changes?: Changes | undefined;
+  /** From earlier versions: references to objects that are not data, such as agents. */
+  live?: unknown[] | undefined;
+  changes?: Patch | undefined;
   /** The values that a generator has yielded before its last one, in their stored form. */
   preliminary?: unknown[] | undefined;
 }
 
-/** Returns the stored form of a value. `onLoss` is told of each part that only keeps its JSON. */
-export function storeResult(
-  result: unknown,
-  classes: Classes,
-  onLoss: (reason: string) => void,
-  references?: References,
-): unknown {
-  const live: Annotations["live"] = [];
+/** Returns the stored form of a value. Throws `Unrecordable` if a part of it would lose its type. */
+export function storeResult(result: unknown, classes: Classes): unknown {
   const exact: Annotations["exact"] = [];
   const json = mapLeaves(result, (value, path) => {
-    const reference = references?.pathOf(value);
-    if (reference) {
-      const shown = asModelSees(value);
-      live.push([path, reference, fingerprint("", shown ?? null)]);
-      return shown;
-    }
-    // `toJSON` may be there to hide a credential.
-    const allowsSecrets = !hasToJson(value);
-    const writer = new GraphWriter({ classes, isLive: isOpaque, allowsSecrets });
+    const writer = new GraphWriter({ classes, isData });
     try {
+      // `toJSON` may be there to hide a credential, which its fields would reveal.
+      if (hasToJson(value) && kindOf(value)?.name === "Object" && !codecOf(value as object)) {
+        throw new Unrecordable("has a toJSON method, and so needs registerCodec()");
+      }
       exact.push([path, writer.item(value), writer.nodes]);
-      return leafJson(value);
     } catch (error) {
-      if (!(error instanceof Unrecordable)) throw error;
-      onLoss(error.message);
-      return asModelSees(value);
+      if (error instanceof Unrecordable)
+        error.message = `${pathOf("output", path)} ${error.message}`;
+      throw error;
     }
+    return leafJson(value);
   });
-  if (live.length > 0) return { $value: json, $typescript: { exact, live } };
   return exact.length > 0 || isAnnotated(json) ? { $value: json, $typescript: { exact } } : json;
 }
 
@@ -81,7 +64,8 @@ export function annotationsOf(stored: unknown): Annotations {
   return isAnnotated(stored) ? stored.$typescript : {};
 }
 
-export function readResult(stored: unknown, classes: Classes, references?: References): unknown {
+/** Throws `Unrecordable` if the code lacks one of its classes. */
+export function readResult(stored: unknown, classes: Classes): unknown {
   if (!isAnnotated(stored)) return stored;
   const root = { result: structuredClone(stored.$value) };
   const replace = (path: Path, value: unknown, expected: string) => {
@@ -92,18 +76,11 @@ export function readResult(stored: unknown, classes: Classes, references?: Refer
     const isCurrent = expected === fingerprint("", ownField(holder, key) ?? null);
     if (isCurrent) applyEdit(holder as object, { drop: [], set: [[key, value]] });
   };
-  for (const [path, reference, expected] of annotationsOf(stored).live ?? []) {
-    const value = references?.resolve(reference);
-    if (value) replace(path, value, expected);
-  }
+  if (annotationsOf(stored).live?.length)
+    throw new Unrecordable("refers to an object that is not data");
   for (const [path, item, nodes] of annotationsOf(stored).exact ?? []) {
-    try {
-      const value = new GraphReader(nodes, classes).item(item);
-      replace(path, value, fingerprint("", leafJson(value) ?? null));
-    } catch (error) {
-      // The class is gone from the code, so its JSON remains.
-      if (!(error instanceof Unrecordable)) throw error;
-    }
+    const value = new GraphReader(nodes, classes).item(item);
+    replace(path, value, fingerprint("", leafJson(value) ?? null));
   }
   return root.result;
 }

@@ -41,7 +41,6 @@ export class Steering {
   private readonly taken: Taken[] = [];
   /** The JSON Pointer of the history that a prompt has continued. */
   private pointer: string | undefined;
-  private hasRead = false;
 
   private constructor(
     private readonly execution: Execution,
@@ -66,7 +65,6 @@ export class Steering {
     // Converting the turn's own message reveals an unsuitable type before any message steers.
     const own = textOf(userMessage(this.turn.message, convert));
     const position = this.endOf(request.prompt, own);
-    this.hasRead ||= position !== undefined;
     if (position) {
       for (const message of await newMessages()) {
         this.taken.push({ ...position, message: userMessage(message, convert) });
@@ -113,12 +111,6 @@ export class Steering {
       throw new Permanent(
         'with busy: "steer", the state needs a history to which new messages can be added; keep ' +
           `the model's messages in an array in the state, ${OPT_OUT}`,
-      );
-    }
-    if (!this.hasRead && !isStopped) {
-      this.execution.warn(
-        "no message could steer this turn, because no prompt continued the history in its state; " +
-          `pass that history as \`messages\`, ${OPT_OUT}`,
       );
     }
     const isAnswered = !isStopped && history.at(-1)?.role === "assistant";

@@ -1,18 +1,25 @@
 // Stores what a model or tool has thrown with its step's failure, and throws it again in the task.
 
 import { deflateRawSync, inflateRawSync } from "node:zlib";
+import * as ai from "ai";
 import { decode } from "../codec.js";
 import type { CallFailed } from "../errors.js";
+import * as errors from "../errors.js";
+import { type Class, Classes } from "../functions/own-data/classes.js";
+import { applyEdit } from "../functions/own-data/kinds.js";
+import { type Patch, tooLarge } from "../functions/own-data/patch.js";
 import { ERROR_HEADERS_BYTES_MAX, storedHeaders } from "../models/headers.js";
 import { classesOf } from "../values/classes.js";
-import { addFailure, isError } from "../values/error-classes.js";
+import {
+  addFailure,
+  classOfThrown,
+  isError,
+  noteClass,
+  type ThrownClass,
+} from "../values/error-classes.js";
 import { errorData } from "../values/error-data.js";
 import { isRecord, unpack } from "../values/unpack.js";
 import { jsonOf } from "./results.js";
-import type { Changes } from "./state/changes.js";
-import type { Classes } from "./state/classes.js";
-import { applyEdit } from "./state/kinds.js";
-import { propertyOf } from "./state/liveness.js";
 
 export { isError };
 
@@ -22,11 +29,17 @@ const CAUSES_MAX = 3;
 /** The part of a message that is kept if the whole does not fit. */
 const SHORT_MESSAGE_CHARS = 2000;
 
+const ERRORS = [...Object.values(ai), ...Object.values(errors)].filter(
+  (it) => Object(it).prototype instanceof Error,
+) as Class[];
+
 type Thrown = StoredError | { value: unknown };
 
 interface StoredError {
   /** The class and its ancestors, as far as they can be found. */
   classes: string[];
+  /** Set if its own class is not among those. */
+  unlisted?: ThrownClass | undefined;
   name: string;
   message: string;
   /** The registered symbols by which the AI SDK's `isInstance` recognises an error. */
@@ -39,7 +52,12 @@ interface StoredError {
 
 export interface StoredFailure {
   thrown: Thrown;
-  changes?: Changes | undefined;
+  changes?: Patch | undefined;
+}
+
+/** Adds the errors of this SDK and of the AI SDK to the classes that an application has listed. */
+export function classesWith(listed: readonly Class[]): Classes {
+  return new Classes([...listed, ...ERRORS]);
 }
 
 export function describeThrown(error: unknown, classes: Classes, depth = 0): Thrown {
@@ -61,6 +79,7 @@ export function describeThrown(error: unknown, classes: Classes, depth = 0): Thr
   const nameOf = (it: object) => (isKnown ? it.constructor.name : classes.nameOf(it));
   return {
     classes: classesOf(error).flatMap((it) => nameOf(it) ?? []),
+    unlisted: nameOf(Object.getPrototypeOf(error)) ? undefined : classOfThrown(error),
     name: String(name),
     message: String(message),
     markers,
@@ -79,13 +98,11 @@ export function describeThrown(error: unknown, classes: Classes, depth = 0): Thr
 export function attach<T extends object>(carrier: T, { thrown, changes }: StoredFailure): T {
   Reflect.deleteProperty(carrier, "$typescript");
   const room = DATA_BYTES_MAX - Buffer.byteLength(errorData(carrier)?.json ?? "");
-  const refused = "is too large to store with an exception; return the error instead";
-  const edits = changes?.edits?.slice(0, 1).map(({ at }) => ({ at, refused }));
   let text = "";
   for (const record of [
     { thrown, changes },
     { thrown: shortened(thrown), changes },
-    { thrown: shortened(thrown), changes: { edits } },
+    { thrown: shortened(thrown), changes: changes && tooLarge(changes) },
   ]) {
     text = deflateRawSync(JSON.stringify(record, withoutBigints)).toString("base64");
     if (text.length <= room) break;
@@ -100,19 +117,19 @@ export function storedFailure({ data }: CallFailed): StoredFailure | undefined {
   return JSON.parse(inflateRawSync(Buffer.from(text, "base64")).toString());
 }
 
-export function rebuild(thrown: Thrown, classes: Classes): unknown {
+export function rebuild(thrown: Thrown, classes: Classes, failure: CallFailed): unknown {
   if ("value" in thrown) return thrown.value;
   const { name, message, markers, fields = "{}", headers, cause } = thrown;
   if (thrown.classes.includes("DOMException")) return new DOMException(message, name);
-  const error = new Error(message, cause && { cause: rebuild(cause, classes) });
+  const error = new Error(message, cause && { cause: rebuild(cause, classes, failure) });
   const found = thrown.classes.find((it) => classes.prototypeOf(it)) ?? "Error";
   Object.setPrototypeOf(error, classes.prototypeOf(found) as object);
   const set: [unknown, unknown][] = Object.entries(unpack<object>(decode(fields), "error"));
   if (headers) set.push(["responseHeaders", headers]);
-  if (propertyOf(error, "name")?.value !== name) set.push(["name", name]);
+  if (error.name !== name) set.push(["name", name]);
   for (const marker of markers) set.push([Symbol.for(marker), true]);
   applyEdit(error, { drop: [], set });
-  return error;
+  return thrown.unlisted ? noteClass(error, thrown.unlisted, failure) : error;
 }
 
 /** A model or tool may also throw a value that is no error, which stays as it is. */
@@ -130,7 +147,8 @@ function shortened(thrown: Thrown): Thrown {
   const fields = Object.entries(JSON.parse(thrown.fields ?? "{}"));
   const small = fields.filter(([, value]) => JSON.stringify(value).length < 200);
   const rest = { message: cut(thrown.message), fields: JSON.stringify(Object.fromEntries(small)) };
-  return { ...thrown, ...rest, cause: undefined };
+  const unlisted = thrown.unlisted && { names: thrown.unlisted.names, problem: "it is too large" };
+  return { ...thrown, ...rest, unlisted, cause: undefined };
 }
 
 function withoutBigints(_: string, value: unknown): unknown {

@@ -3,11 +3,15 @@
 import { encode, type Snapshot } from "../codec.js";
 import { CallFailed } from "../errors.js";
 import { outputOf } from "../functions/call.js";
-import type { Closure } from "../functions/captures.js";
 import { misuse, misuses } from "../functions/context.js";
 import type { Execution } from "../functions/execution.js";
+import type { Classes } from "../functions/own-data/classes.js";
+import { Unrecordable } from "../functions/own-data/graph.js";
+import type { Patch } from "../functions/own-data/patch.js";
+import { Recording } from "../functions/own-data/recording.js";
 import type { JournalEntry } from "../functions/protocol.js";
 import { WRITER_MARK } from "../functions/recorded.js";
+import { STOPPED } from "../functions/result.js";
 import type { Attempt } from "../worker/attempt.js";
 import { markNotSent } from "../worker/outcome.js";
 import { CoveredContext } from "./covered-context.js";
@@ -15,11 +19,7 @@ import { isControlError, permanent } from "./failures.js";
 import { toolAttempts } from "./guard.js";
 import { withSignal } from "./model-call.js";
 import type { CallContext, ExecutableTool } from "./provider-types.js";
-import { annotate, annotationsOf, type References, readResult, storeResult } from "./results.js";
-import { ToolState } from "./state/changes.js";
-import { type Class, Classes } from "./state/classes.js";
-import { describePath } from "./state/inventory.js";
-import { watchLosses } from "./state/losses.js";
+import { annotate, annotationsOf, readResult, storeResult } from "./results.js";
 import {
   asFailure,
   attach,
@@ -29,27 +29,25 @@ import {
   storedFailure,
 } from "./stored-errors.js";
 import { forModel } from "./tool-errors.js";
+import { outlivesTask } from "./tool-origin.js";
 
-/** A generator often yields all of its output so far, so storing every value would be quadratic. */
-const PRELIMINARY_BYTES_MAX = 64 * 1024;
+/** A generator often yields all of its output so far, so its values can grow quadratically. */
+const PRELIMINARY_BYTES_MAX = 8 << 20;
 
 export interface ToolDefinition {
   name: string;
   tool: ExecutableTool;
-  classes: readonly Class[];
+  classes: Classes;
   isRetried: boolean;
   /** Whether it was wrapped inside a task, whose variables it may then have captured. */
   isLocal: boolean;
 }
 
-const warnings = new Set<string>();
-
 export class ToolCall {
-  readonly state: ToolState;
+  readonly recording: Recording;
   /** The earlier values of a generator, once the result has been read. */
   preliminary: unknown[] = [];
   private readonly classes: Classes;
-  private isRunning = false;
   /** The context as it was last sent, if the call has an approval or effect. */
   private covered: CoveredContext | undefined;
 
@@ -57,14 +55,14 @@ export class ToolCall {
     private readonly definition: ToolDefinition,
     private readonly options: CallContext,
     readonly execution: Execution,
+    isGuarded: boolean,
   ) {
     const { name, tool, classes, isLocal } = definition;
-    const { execute } = tool;
-    const { context } = this;
-    const body = execution.definition.contract?.body as Closure | undefined;
-    const subject = { execute, tool, context, task: body, isLocal };
-    this.classes = new Classes(classes, [execute, tool.toModelOutput, body, context]);
-    this.state = new ToolState(name, subject, this.classes, execution);
+    const own = isLocal && !outlivesTask(tool) && { closure: tool.execute, self: tool };
+    const subject = { label: `the tool ${name}`, context: this.context, ...own };
+    this.classes = classes;
+    const kind = isGuarded ? "guarded tool" : "tool";
+    this.recording = new Recording(execution, subject, { classes, kind });
   }
 
   private get context(): unknown {
@@ -92,82 +90,62 @@ export class ToolCall {
       );
     }
     toolAttempts.set(attempt, this);
-    const end = this.begin(covered);
+    let finish: (() => Promise<Patch | undefined>) | undefined;
+    const start = () => {
+      try {
+        return this.recording.start(() => this.execute(input, options, attempt));
+      } finally {
+        finish = this.recording.finisher();
+      }
+    };
+    const end = () => {
+      covered?.writeBack();
+      return finish?.();
+    };
     let stored: unknown;
-    this.isRunning = true;
     try {
-      stored = await this.execute(input, options, attempt);
+      stored = await start();
       if (misuses.has(attempt)) throw misuses.get(attempt);
     } catch (error) {
       const thrown = describeThrown(error, this.classes);
-      const changes = end();
+      const changes = await end();
       if (misuses.has(attempt)) throw misuses.get(attempt);
-      if (isError(error)) this.checkClass(error);
       throw attach(this.carrierOf(error, attempt), { thrown, changes });
-    } finally {
-      this.isRunning = false;
     }
-    return annotate(stored, { changes: end() ?? (this.state.mayWrite ? {} : undefined) });
-  }
-
-  /** Warns of the guarantees that a sub-agent's tool lacks inside this call. */
-  checkNested({ name, tool }: ToolDefinition, isWrappedInStep: boolean): void {
-    this.warn(
-      `runs ${name} inside its step, so a crash repeats ${name}; to make it a step, give the ` +
-        "calling tool `durable: false`",
-    );
-    if (isWrappedInStep || this.state.access.closures?.reaches(tool.execute)) return;
-    this.warn(
-      `runs ${name} through an object that cannot be inspected, so a restart loses its changes ` +
-        "to the task's data; call the agent directly, or use `durable: false`",
-    );
-  }
-
-  /** Code that outlives its attempt could change the state unrecorded. A replay has new objects. */
-  attemptEnded(): void {
-    if (!this.isRunning || !this.state.mayWrite) return;
-    const message =
-      `the tool ${this.definition.name} is still running after its attempt has ended, and may ` +
-      "change the task's data; pass its `abortSignal` to long operations";
-    this.execution.fail(new Error(message));
+    return annotate(stored, {
+      changes: (await end()) ?? (this.recording.hasData ? {} : undefined),
+    });
   }
 
   read(entry: JournalEntry): unknown {
+    const { recording, classes, execution } = this;
     let stored: unknown;
     try {
       stored = outputOf(entry);
     } catch (error) {
       const failure = error instanceof CallFailed && storedFailure(error);
       if (!failure) throw forModel(error, entry);
-      if (failure.changes) this.state.apply(failure.changes);
-      throw asFailure(rebuild(failure.thrown, this.classes), error);
+      if (!recording.apply(entry, failure.changes)) return STOPPED;
+      throw asFailure(rebuild(failure.thrown, classes, error), error);
     }
     const { changes, preliminary = [] } = annotationsOf(stored);
-    // References lead through the state as the tool found it.
-    const read = (it: unknown) => readResult(it, this.classes, this.references);
-    this.preliminary = preliminary.map(read);
-    const result = read(stored);
-    if (changes) this.state.apply(changes);
-    else if (entry.hint?.startsWith(WRITER_MARK)) this.refuseSupplied(entry.step);
-    return result;
-  }
-
-  private get references(): References {
-    return {
-      pathOf: (value) => this.state.referenceTo(value),
-      resolve: (path) => {
-        const value = this.state.resolve(path);
-        if (!value) this.warn(`returned ${describePath(path)}, which is gone and becomes JSON`);
-        return value;
-      },
-    };
+    if (!changes && entry.hint?.startsWith(WRITER_MARK)) this.refuseSupplied(entry.step);
+    if (!recording.apply(entry, changes)) return STOPPED;
+    try {
+      this.preliminary = preliminary.map((it) => readResult(it, classes));
+      return readResult(stored, classes);
+    } catch (error) {
+      if (!(error instanceof Unrecordable)) throw error;
+      execution.reportMismatch(entry.step, new Error(`its result ${error.message}`));
+      return STOPPED;
+    }
   }
 
   /** An operator's result does not say what the tool would have changed. */
   private refuseSupplied(step: string): void {
-    const { state, execution } = this;
-    if (!state.mayWrite || state.objects.size === 0 || execution.cleanup) return;
-    const variables = [...state.access.variables.keys()];
+    const { recording, execution } = this;
+    if (!recording.hasData || execution.cleanup) return;
+    const variables = recording.variables;
     const output = `${step}={"$value":RESULT,"$typescript":{"changes":CHANGES}}`;
     const edits = `{"edits":[{"at":["${variables[0]}"],"set":[["FIELD",VALUE]]}]}`;
     throw misuse(
@@ -177,36 +155,23 @@ export class ToolCall {
     );
   }
 
-  /** Returns a function that returns the attempt's changes, and warns of those that it lacks. */
-  private begin(covered: CoveredContext | undefined): ReturnType<ToolState["begin"]> {
-    const { access } = this.state;
-    const end = this.state.begin();
-    const losses = access.closures && watchLosses(access, access.closures);
-    return () => {
-      covered?.writeBack();
-      const changes = end();
-      for (const loss of losses?.() ?? []) this.warn(loss);
-      return changes;
-    };
-  }
-
   private async execute(input: unknown, options: CallContext, attempt: Attempt): Promise<unknown> {
     const result = this.definition.tool.execute(input, options);
     if (!isAsyncIterable(result)) return this.store(await result);
     const values: unknown[] = [];
-    let last: unknown;
-    let count = 0;
     let bytes = 0;
-    for await (last of result) {
+    for await (const value of result) {
       attempt.signal.throwIfAborted();
-      count++;
-      if (bytes > PRELIMINARY_BYTES_MAX) continue;
-      values.push(this.store(last));
+      values.push(this.store(value));
       bytes += encode(values.at(-1), "output").length;
+      if (bytes <= PRELIMINARY_BYTES_MAX) continue;
+      throw misuse(
+        `the tool ${this.definition.name} has yielded over ${PRELIMINARY_BYTES_MAX >> 20} MiB, all ` +
+          "of which is stored; report progress with currentAttempt().emit() instead",
+      );
     }
-    if (values.length < count) this.warn("yielded over 64 KiB, so the task misses some values");
-    values.pop();
-    return annotate(this.store(last), { preliminary: values.length > 0 ? values : undefined });
+    const last = values.length > 0 ? values.pop() : this.store(undefined);
+    return annotate(last, { preliminary: values.length > 0 ? values : undefined });
   }
 
   private store(result: unknown): unknown {
@@ -216,9 +181,15 @@ export class ToolCall {
           "`execute: delegate(task)`",
       );
     }
-    const onLoss = (reason: string) =>
-      this.warn(`returned a value that becomes JSON: it ${reason}`);
-    return storeResult(result, this.classes, onLoss, this.references);
+    try {
+      return storeResult(result, this.classes);
+    } catch (error) {
+      if (!(error instanceof Unrecordable)) throw error;
+      throw misuse(
+        `the result of the tool ${this.definition.name} cannot be restored: ${error.message}. ` +
+          "Return plain data, or list a class whose fields are all its state in `classes`",
+      );
+    }
   }
 
   /** As in the AI SDK, an exception goes to the model at once, unless the tool has `retry`. */
@@ -227,19 +198,6 @@ export class ToolCall {
     if (!isRetried && !isControlError(error)) return permanent(error);
     if (isError(error) && Object.isExtensible(error)) return error;
     return new Error(permanent(error).message, { cause: error });
-  }
-
-  private checkClass(error: Error): void {
-    const isOurs = isControlError(error) || error instanceof DOMException;
-    if (isOurs || this.classes.nameOf(Object.getPrototypeOf(error))) return;
-    const { name } = error.constructor;
-    this.warn(`threw a ${name}, for which \`instanceof\` needs the option \`classes: [${name}]\``);
-  }
-
-  private warn(text: string): void {
-    const message = `the tool ${this.definition.name} ${text}`;
-    if (!warnings.has(message)) this.execution.warn(message);
-    warnings.add(message);
   }
 }
 

@@ -18,6 +18,10 @@ import {
 } from "../functions/context.js";
 import { type StepOptions, stepFields, taskFields } from "../functions/definitions.js";
 import { guardOf, inTask, LOCAL_TASK, unguarded } from "../functions/direct-calls.js";
+import type { Class } from "../functions/own-data/classes.js";
+import { canInspect } from "../functions/own-data/inspector.js";
+import { unrecorded } from "../functions/own-data/ownership.js";
+import { wrappedTools } from "../functions/own-data/reach.js";
 import type { Covers } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { FREE } from "../models/budget.js";
@@ -35,19 +39,15 @@ import { inFinishOrder } from "./finish-order.js";
 import {
   checkModel,
   HANDLING,
-  noteApproval,
   noteHandled,
   noteToolCall,
   refuseInStep,
   SENSITIVE,
   stop,
-  toolAttempts,
 } from "./guard.js";
 import type { ApprovalCheck, CallContext, ExecutableTool } from "./provider-types.js";
 import { jsonOf } from "./results.js";
-import { wrappedTools } from "./state/callbacks.js";
-import type { Class } from "./state/classes.js";
-import { openVariables } from "./state/variables.js";
+import { classesWith } from "./stored-errors.js";
 import { type Decision, takeDecision } from "./tool-approval.js";
 import { isAsyncIterable, ToolCall, type ToolDefinition } from "./tool-call.js";
 import { forModel } from "./tool-errors.js";
@@ -86,7 +86,6 @@ export class ToolStep {
   /** An option that the AI SDK cannot enforce outside a task. */
   private readonly guard: string | undefined;
   private described: Covers | undefined;
-  private readonly isWrappedInStep = activeAttempt() !== undefined;
 
   constructor(
     /** The name by which the model calls the tool. */
@@ -105,7 +104,9 @@ export class ToolStep {
       );
     }
     const isRetried = options.retry !== undefined;
-    this.definition = { name, tool, classes, isRetried, isLocal: activeTask() !== undefined };
+    const isLocal = activeTask() !== undefined;
+    this.definition = { name, tool, classes: classesWith(classes), isRetried, isLocal };
+    unrecorded(this);
     const target = delegateOf(tool.execute);
     const needsApproval = !interruptions && tool.needsApproval;
     this.target = target;
@@ -164,11 +165,9 @@ export class ToolStep {
       const task = activeTask();
       if (task && !this.interruptions) noteToolCall(task.execution, context, key);
     };
-    wrappedTools.set(execute, tool);
+    wrappedTools.set(execute, { closure: tool.execute, self: tool });
     noteWrapped(tool);
-    const execution = activeTask()?.execution;
-    if (execution) openVariables(execution, tool.execute);
-    const needsApproval = this.asksCaller.bind(this);
+    const needsApproval = unrecorded(this.asksCaller.bind(this));
     // These must see the same `this` as `execute`, and a spread would drop those of a class.
     const hooks = ["toModelOutput", "onInputStart", "onInputDelta"].flatMap((name) => {
       const hook: unknown = Reflect.get(tool, name);
@@ -178,7 +177,7 @@ export class ToolStep {
       ...tool,
       ...Object.fromEntries(hooks),
       execute,
-      onInputAvailable,
+      onInputAvailable: unrecorded(onInputAvailable),
       needsApproval,
       ...{ [HANDLING]: "step", [SENSITIVE]: fieldNames(this.target?.options ?? {}, this.options) },
     };
@@ -212,7 +211,6 @@ export class ToolStep {
     const outer = activeAttempt();
     const isNested = outer && !outer.task.startsWith(LOCAL_TASK);
     if (isNested) attemptsWithTools.add(outer);
-    if (isNested) toolAttempts.get(outer)?.checkNested(this.definition, this.isWrappedInStep);
     const ids = { task: LOCAL_TASK + randomUUID(), step: this.definition.name };
     const attempt = isNested ? outer : new Attempt(new MemoryBackend({}, ids));
     const checkAccess = () => refuseInStep(this.key, "currentAttempt()");
@@ -233,7 +231,6 @@ export class ToolStep {
     if (unwrapped) return stop(execution, unwrapped);
     const decision = takeDecision(execution, { toolName: this.key, toolCallId });
     const gate = this.gate(decision, this.predicate?.bind(this.tool, input, context));
-    if (gate.approval) noteApproval(execution, this.key);
     Transcript.of(execution)?.noteCall(input, context);
     try {
       const values = this.target
@@ -267,10 +264,12 @@ export class ToolStep {
     const options = { ...this.options, approval: Boolean(gate.approval) };
     const isGuarded = options.approval || effectOf(options) !== "none";
     const asks = options.approval && !gate.isWaived;
-    if (isGuarded && checksOrigin(execution, this.key, this.tool, asks)) {
+    // Without the inspector, only a tool that its task has not created can run.
+    const needsOrigin = isGuarded || (this.definition.isLocal && !canInspect());
+    if (needsOrigin && checksOrigin(execution, this.key, this.tool, asks)) {
       return new Promise(() => {});
     }
-    const call = new ToolCall(this.definition, context, execution);
+    const call = new ToolCall(this.definition, context, execution, isGuarded);
     const spec = this.inline(input, options, (args, attempt) => {
       if (attempt.approved && !outlivesTask(this.tool)) throw markNotSent(createdByTask(this.key));
       return call.run(args, attempt);
@@ -281,8 +280,8 @@ export class ToolStep {
       body: spec.body,
       ...(isGuarded && { covers }),
       signal: context.abortSignal,
-      footprint: call.state,
-      onAttemptEnded: () => call.attemptEnded(),
+      recording: call.recording,
+      listsChanges: () => call.recording.hasData,
       read: (entry) => call.read(entry),
     });
     const result = await execution.call(prefix, ordered);

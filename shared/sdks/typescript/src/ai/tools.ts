@@ -10,13 +10,13 @@ import {
   TASK_OPTIONS,
 } from "../functions/definitions.js";
 import { BUILT_IN } from "../functions/operations.js";
+import type { Class } from "../functions/own-data/classes.js";
 import { checkOptions } from "../options.js";
 import { mergeSensitive } from "../values/sensitive.js";
 import { checkName } from "../worker/attempt.js";
 import { delegateOf } from "./delegate.js";
 import { HANDLING, noteTool } from "./guard.js";
 import type { CallContext, ExecutableTool } from "./provider-types.js";
-import type { Class } from "./state/classes.js";
 import { ToolStep } from "./tool-step.js";
 import { Transcript } from "./transcript.js";
 
@@ -46,7 +46,7 @@ export interface ToolSetOptions<Tools extends ToolSet> {
    * `approval` and `sensitive`.
    */
   toolDefaults?: Omit<ToolOptions, "name" | "undo" | "durable">;
-  /** Classes of results, errors and context data that the code of a tool does not lead to. */
+  /** Classes without a codec whose instances a tool returns, throws or adds to the task's data. */
   classes?: readonly Class[];
   /** Returns the requests of `needsApproval` and `toolApproval` to your code, not to the inbox. */
   interruptions?: boolean;

@@ -4,6 +4,7 @@
 
 import type { RunningTurn } from "../conversations/running-turn.js";
 import { shared } from "../copies.js";
+import { Permanent } from "../errors.js";
 import type { Execution } from "../functions/execution.js";
 import { historiesOf, type Message, partsOf, questionsOf } from "./messages.js";
 import type { Reply } from "./model-call.js";
@@ -122,10 +123,13 @@ export class Transcript {
     const isUnchanged = ({ history = [], last }: Round) =>
       histories.includes(history) && history.at(-1) === last;
     if (!missing.every(isUnchanged)) {
-      this.execution.warn(
-        "the history lacks the tool calls of this turn, so the next one may repeat them; add the " +
-          "user's message to an array in the state and pass that as `messages`, or save the " +
-          "calls in `onStepFinish`",
+      // The state is still saved, and then the cleanup step fails.
+      this.execution.cleanup?.onStrayError(
+        new Permanent(
+          "the history lacks the tool calls of this turn, so the next one may repeat them; add the " +
+            "user's message to an array in the state and pass that as `messages`, or save the " +
+            "calls in `onStepFinish`",
+        ),
       );
     }
     for (const [index, round] of missing.filter(isUnchanged).entries()) {

@@ -12,6 +12,7 @@ import {
   type TaskDefinition,
   type TaskStartOptions,
 } from "../functions/definitions.js";
+import { unrecorded } from "../functions/own-data/ownership.js";
 import type { Journal } from "../functions/protocol.js";
 import type { HandlerReference, ResultOf } from "../handler.js";
 import { checkOptions } from "../options.js";
@@ -74,6 +75,7 @@ export class Client extends Routes {
     const patienceMs = options.patienceMs ?? PATIENCE_MS;
     const http = new ClientHttp(options);
     this.connections = new Connections(this, http, patienceMs, delegationOf(options));
+    unrecorded(this);
   }
 
   /** @internal It depends on the caller's context, so read it before a generator's body runs. */
@@ -254,6 +256,7 @@ export class Client extends Routes {
         step,
         runtime: page.runtime ?? 1,
         input: page.input,
+        ...(page.seed && { started_at_ms: page.started_at_ms, seed: page.seed }),
         ...(page.tenant && { tenant: page.tenant }),
         ...(page.user && { user: page.user }),
         entries,

@@ -1,6 +1,7 @@
 // Typed handles of tasks.
 
 import { ApiError, ConfigurationError } from "../errors.js";
+import { unrecorded } from "../functions/own-data/ownership.js";
 import { continuationOf } from "../functions/protocol.js";
 import { checkOptions } from "../options.js";
 import type { Schemas } from "../types.js";
@@ -63,6 +64,7 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     this.#anchor = id;
     this.#client = connection.client;
     this.#connection = connection;
+    unrecorded(this);
   }
 
   /**

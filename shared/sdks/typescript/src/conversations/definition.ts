@@ -17,7 +17,6 @@ import { checkOptions } from "../options.js";
 import type { LeaseTerms } from "../plan.js";
 import { checkSchema, type Schema, validate } from "../values/schema.js";
 import { checkSensitive } from "../values/sensitive.js";
-import { reassignedParameter } from "./assignments.js";
 import { asTurn, newMessages, requireTurn } from "./running-turn.js";
 
 const POLICIES = ["queue", "steer", "interrupt", "reject"] as const;
@@ -102,7 +101,9 @@ export function defineConversation(
   all: AnyConversationOptions,
   registry: Registry,
 ): ConversationDefinition {
-  checkBody(name, body);
+  if (typeof body !== "function") {
+    throw new TypeError("expected app.conversation(name, async (state, message) => …, options)");
+  }
   checkTurnOptions(all, OWN_OPTIONS);
   checkSensitive(all.sensitive, body, ["message"]);
   const { state = () => [], busy = "queue", budget, expires, message, onFailure, ...options } = all;
@@ -135,18 +136,6 @@ export function defineConversation(
       fields: { conversation: terms, on_failure: onFailure },
     },
   };
-}
-
-function checkBody(name: string, body: (...args: never) => unknown): void {
-  if (typeof body !== "function") {
-    throw new TypeError("expected app.conversation(name, async (state, message) => …, options)");
-  }
-  const variable = reassignedParameter(body);
-  if (variable === undefined) return;
-  throw new TypeError(
-    `${name} assigns to \`${variable}\`, which would not be saved; change the state in place, as ` +
-      "in `history.splice(0, 2)` or `state.count += 1`, or use another variable",
-  );
 }
 
 /** Returns the schema of a turn's input. It throws its issues. */

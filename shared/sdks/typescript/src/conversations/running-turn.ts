@@ -1,6 +1,5 @@
 // Runs a conversation's function as one turn: it reads the state, and saves the changes.
 
-import { setImmediate } from "node:timers/promises";
 import { decode, Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import { type CallSpec, outputOf, type StateBase } from "../functions/call.js";
@@ -10,6 +9,7 @@ import type { Execution } from "../functions/execution.js";
 import { scope } from "../functions/operations.js";
 import type { JournalEntry, TurnKind, TurnOpening } from "../functions/protocol.js";
 import { parseTaskInput } from "../functions/task-input.js";
+import { nextIteration } from "../real-timers.js";
 import { unpack } from "../values/unpack.js";
 import { patch } from "./patches.js";
 import { encodeState, initialState } from "./state.js";
@@ -68,7 +68,7 @@ export function asTurn(
       throw cleanup.error;
     }
     // Callbacks that are already due, such as `onFinish` of a stream, may still change the state.
-    await execution.hold(() => setImmediate());
+    await execution.hold(nextIteration);
     if (!cleanup?.hasBegun) await turn.save();
     return output;
   };
@@ -125,21 +125,6 @@ export class RunningTurn {
       `the state of ${this.name} was changed after it had returned, which would not be saved; ` +
         "add `await`, and replace forEach(async …) with Promise.all(items.map(…))",
     );
-  }
-
-  /** Returns a check for the end of an inline call. It fails the turn if that has changed the state. */
-  watch(call: string): () => void {
-    const { execution } = this;
-    const { resumptions } = execution;
-    const before = this.snapshot();
-    return () => {
-      // If the turn's own code has run meanwhile, the change may be its own.
-      if (execution.resumptions !== resumptions || this.snapshot() === before) return;
-      const message =
-        `the state of ${this.name} was changed inside step ${call}, which a replay would skip; ` +
-        "return a value from the step, and change the state in the conversation's own code";
-      execution.fail(new Permanent(message));
-    };
   }
 
   private snapshot(): string | undefined {

@@ -57,12 +57,6 @@ export class Conversation {
     return JSON.parse(JSON.stringify(messages, storable));
   }
 
-  get endsWithToolResult(): boolean {
-    const { role, type, content } = this.messages.at(-1) ?? {};
-    const hasResult = listOf(content).some((block) => block.type === "tool_result");
-    return hasResult || role === "tool" || /_call_output$/.test(type);
-  }
-
   /** Remembers the tokens of the request and its reply, for the request that continues them. */
   count(tokens: number, response: string | undefined): void {
     for (const key of [this.history ?? this.key, response ?? this.key]) {

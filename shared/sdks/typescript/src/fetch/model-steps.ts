@@ -6,9 +6,8 @@ import { stepHandler } from "../functions/bodies.js";
 import { type CallSpec, outputOf } from "../functions/call.js";
 import type { TaskScope } from "../functions/context.js";
 import { type Registry, type StepOptions, stepFields } from "../functions/definitions.js";
-import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
-import type { Pace } from "../functions/streams.js";
+import { type Release, releaseStream } from "../functions/streams.js";
 import { FREE } from "../models/budget.js";
 import { MODEL_ATTEMPTS, ModelError } from "../models/failures.js";
 import { expandCost } from "../plan.js";
@@ -36,10 +35,6 @@ interface FailureData {
   isUnanswered?: true;
 }
 
-/** The journal position of each function's last reply. */
-const replies = new WeakMap<Execution, number>();
-const warnedTasks = new WeakSet<object>();
-
 export class ModelSteps {
   private readonly name: string;
   private readonly fields: Record<string, unknown>;
@@ -56,18 +51,14 @@ export class ModelSteps {
   /** `timeoutMs` limits each attempt's wait for the response's headers. */
   async call(task: TaskScope, request: ModelRequest, timeoutMs?: number): Promise<Response> {
     const { execution, prefix } = task;
-    if (request.conversation.endsWithToolResult) warnOfPlainTools(execution);
     try {
       const spec = this.spec(request, execution.definition.registry, timeoutMs);
       const reply = (await execution.call(prefix, spec)) as StoredReply;
-      if (request.api.content) replies.set(execution, execution.position);
       if (reply.tokens) request.conversation.count(reply.tokens, reply.id);
       const { outgoing, body } = request;
       if (!body.stream) return replay(outgoing, reply);
-      const events = splitEvents(reply.body ?? "");
-      const paced = countPaced(request, reply, events);
-      const pace = execution.streams.open(paced, outgoing.signal, paced < events.length);
-      return replay(outgoing, reply, pace);
+      const release = releaseStream(execution, true);
+      return replay(outgoing, reply, { ...release, textEvents: countTextEvents(request, reply) });
     } catch (error) {
       return replayFailure(request.outgoing, error);
     }
@@ -94,17 +85,6 @@ export class ModelSteps {
       signal: outgoing.signal,
     };
   }
-}
-
-/** Only a warning, because a tool that is a pure function needs no step. */
-function warnOfPlainTools(execution: Execution): void {
-  const { position, definition } = execution;
-  if (replies.get(execution) !== position || warnedTasks.has(definition)) return;
-  warnedTasks.add(definition);
-  execution.warn(
-    "a tool ran outside a step, so it runs again after every restart. Unless it is a pure " +
-      "function, define it with app.step()",
-  );
 }
 
 async function send(request: ModelRequest, attempt: Attempt, timeoutMs?: number) {
@@ -135,23 +115,30 @@ function withData(error: Error, data: FailureData): Error {
   return Object.assign(error, data);
 }
 
-/** A reader may start each tool as it arrives, and waiting would run them one at a time. */
-function countPaced({ api }: ModelRequest, { content }: StoredReply, events: string[]): number {
+/** Counts the events before the first tool call. A reader may start each tool as it arrives. */
+function countTextEvents({ api }: ModelRequest, { body = "" }: StoredReply): number {
+  const events = splitEvents(body);
   const isCall = ({ type }: { type: string }) => type === "tool-call";
-  if (content.filter(isCall).length < 2) return events.length;
-  return events.findIndex((it) =>
+  const first = events.findIndex((it) =>
     [...(api.deltas?.(parseObject(dataOf(it)) ?? {}) ?? [])].some(isCall),
   );
+  // A client may stop reading at the last event, rather than at the end.
+  return first < 0 ? events.length - 1 : first;
 }
 
-function replay(outgoing: Outgoing, stored: StoredResponse, pace?: Pace): Response {
+function replay(
+  outgoing: Outgoing,
+  stored: StoredResponse,
+  release?: Release & { textEvents: number },
+): Response {
   const { metadata, body = "", ...head } = stored;
   const source = splitEvents(body).values();
+  let count = 0;
   const next = async () => {
-    await pace?.();
+    if (release) await (count++ < release.textEvents ? release.text : release.rest);
     return source.next();
   };
-  const events = body && streamOf(pace ? { next } : source, outgoing.signal);
+  const events = body && streamOf(release ? { next } : source, outgoing.signal);
   return responseOf(outgoing, { ...head, headers: metadata }, events);
 }
 

@@ -12,7 +12,6 @@ import type { AcceptanceOptions, Contract, Registry, TaskBody } from "./definiti
 import { inTask } from "./direct-calls.js";
 import { type CallInfo, runMiddleware, runTaskMiddleware } from "./middleware.js";
 import { checkOutput } from "./outputs.js";
-import { announceAsync } from "./promises.js";
 import { parseTaskInput } from "./task-input.js";
 
 /** Returns the handler that runs a step's body. */
@@ -59,22 +58,12 @@ export function taskBody(
     return checkOutput(contract, output);
   };
   const accepted = acceptance === undefined ? validated : withAcceptance(validated, acceptance);
-  const outer: TaskBody<unknown, unknown> = async (json, context) => {
+  return async (json, context) => {
     const scope = activeTask();
     const input = readInput(name, json);
-    const run = async () => {
-      if (accepted === validated) announceAsync("validated");
-      return accepted(input, context);
-    };
-    if (!scope) return run();
-    const { middleware } = scope.execution.definition.registry;
-    if (middleware.length > 0) return runTaskMiddleware(scope, input, run);
-    announceAsync("run");
-    return run();
-  };
-  return (json, context) => {
-    announceAsync("outer");
-    return outer(json, context);
+    const run = async () => accepted(input, context);
+    const hasMiddleware = scope && scope.execution.definition.registry.middleware.length > 0;
+    return hasMiddleware ? runTaskMiddleware(scope, input, run) : run();
   };
 }
 

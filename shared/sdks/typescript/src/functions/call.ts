@@ -6,7 +6,9 @@ import { shareState } from "../conversations/patches.js";
 import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
+import type { Execution } from "./execution.js";
 import { fingerprint } from "./identity.js";
+import type { Recording } from "./own-data/recording.js";
 import {
   BATCH_MAX,
   type CallKind,
@@ -14,7 +16,7 @@ import {
   type Covers,
   type JournalEntry,
 } from "./protocol.js";
-import { type Trace, WRITER_MARK } from "./recorded.js";
+import { orderHint, WRITER_MARK } from "./recorded.js";
 import type { Result } from "./result.js";
 import { difference, SHARED_BYTES_MIN, sizeOf } from "./sharing.js";
 import { SINCE } from "./versions.js";
@@ -27,12 +29,6 @@ const ERRORS = {
   cancelled: CallCancelled,
 };
 
-/** The objects in its function's memory that an inline call uses. */
-export interface Footprint {
-  readonly mayWrite: boolean;
-  readonly objects: ReadonlySet<object>;
-}
-
 export interface CallSpec {
   /** The whole ID of a callback's wait. Other calls are numbered. */
   id?: string;
@@ -41,6 +37,8 @@ export interface CallSpec {
   /** The inputs of the fingerprint. */
   target: string;
   args?: Snapshot;
+  /** How long a timer or wait lasts, or when it ends, in milliseconds. */
+  duration?: number | undefined;
   step: Partial<Step>;
   /** The option of a child task. That of another call is in `step`. */
   sensitive?: unknown;
@@ -51,12 +49,12 @@ export interface CallSpec {
   isHandler?: true;
   /** The code of a local or inline call, which only its function can start. */
   body?: Handler;
-  /** The function of `runStep`, whose captured values tell it from its siblings. */
-  closure?: (...args: never) => unknown;
   /** Set if a tool may have an approval or effect. Its next attempt runs from the latest result. */
   covers?: () => Covers;
-  /** A call that may change an object never runs beside another call that uses it. */
-  footprint?: Footprint;
+  /** Set if its code can change the task's own data. */
+  recording?: Recording;
+  /** Whether its output lists those changes even if there are none. Read only when it is sent. */
+  listsChanges?: () => boolean;
   /** Called when an attempt in this process has ended, even if its code is still running. */
   onAttemptEnded?: () => void;
   /** Whether the handler is defined elsewhere, so that only the server knows all its options. */
@@ -70,6 +68,8 @@ export interface CallSpec {
   /** Whether the call still runs after its task was cancelled or has failed. */
   isCleanup?: boolean | undefined;
   signal?: AbortSignal | undefined;
+  /** Aborted when the call's branch has lost a `race`. */
+  withdrawal?: AbortSignal;
   /**
    * Decides whether a new call keeps `step.approval`. The call has its ID before that, and replay
    * skips the check, so the check may do I/O.
@@ -93,24 +93,34 @@ export interface StateBase {
   state: unknown;
 }
 
-/** Receives the outcome of a call. */
-export type Receiver = Pick<Result, "settle" | "reject"> & Partial<Pick<Result, "node">>;
-
 export class Call {
-  /** Empty until replay knows which recorded call this is, if any. */
   id = "";
   readonly fingerprint: string;
+  /** The same for calls that only their order tells apart. */
+  readonly identity: string;
+  /** The number of earlier calls with its `identity`. */
+  repeats = 0;
+  /** The turn in which it was made, and the call whose entry had started that turn. */
+  readonly turn: number;
+  readonly cause: string | undefined;
+  /** Whether every replay makes it at the same point. */
+  readonly isOrdered: boolean;
   /** Whether the call was found on the server, rather than created by this execution. */
   isRecorded = false;
-  isCancelled = false;
+  isCancelled: boolean;
+  /** Whether the lost calls that it may repeat have been reported. */
+  isCheckedForRepeats = false;
   /** The IDs of the pending child tasks that have lost a race, and may have made this call. */
   readonly overtakes: string[] = [];
   /** Whether this execution has run an attempt of it. */
   hasStarted = false;
   /** The caller's `AsyncLocalStorage` values, for a step that its function starts. */
   readonly context: { runInAsyncScope<T>(run: () => T): T } | undefined;
-  onAbort: (() => void) | undefined;
+  /** Receives its entry. */
+  settle = (entry: JournalEntry): void => this.result.settle(entry);
 
+  private readonly seen: number;
+  private readonly onAbort: () => void;
   /** Set if the arguments are worth sharing. */
   private readonly shareable: unknown;
 
@@ -119,17 +129,25 @@ export class Call {
     readonly name: string,
     readonly stem: string,
     readonly spec: CallSpec,
-    public receiver: Receiver,
-    public trace: Trace,
-    private readonly seen: number,
+    readonly result: Result,
+    execution: Execution,
     private readonly bases: readonly Base[],
     private readonly stored?: StateBase,
   ) {
-    const { target, isHandler, body } = spec;
+    const { target, isHandler, body, duration, signal } = spec;
     const args = spec.args ? decodeSnapshot(spec.args) : null;
-    this.fingerprint = fingerprint(target, args);
+    const hasDuration = duration !== undefined && execution.runtime >= SINCE.durations;
+    this.fingerprint = fingerprint(target, hasDuration ? [args, duration] : args);
+    this.identity = `${stem} ${this.fingerprint}`;
+    this.seen = execution.position;
+    this.turn = execution.turns;
+    this.cause = execution.cause;
+    this.isOrdered = execution.isOrdered;
     this.shareable = isHandler && this.bytes >= SHARED_BYTES_MIN ? args : undefined;
     this.context = isHandler || body ? new AsyncResource("standfast.call") : undefined;
+    this.isCancelled = signal?.aborted ?? false;
+    this.onAbort = () => execution.cancel(this);
+    signal?.addEventListener("abort", this.onAbort);
   }
 
   get base(): Base | undefined {
@@ -147,10 +165,15 @@ export class Call {
     return this.spec.target.startsWith("model:");
   }
 
-  /** Whether it may wait for an approval. A lease, which workers cannot see, can require one. */
-  get mayNeedApproval(): boolean {
+  /** Whether it belongs to a branch that has lost a `race`. */
+  get isUnwinding(): boolean {
+    return this.spec.withdrawal?.aborted ?? false;
+  }
+
+  /** A lease, which workers cannot see, can require an approval of any call with an effect. */
+  get mayWaitForApprover(): boolean {
     const { step, isForeign, isCleanup } = this.spec;
-    if (step.approval) return true;
+    if (step.approval || step.uses === "input") return true;
     if (isCleanup) return false;
     return this.effect ? this.effect !== "none" : Boolean(isForeign);
   }
@@ -161,7 +184,7 @@ export class Call {
   }
 
   get hint(): string {
-    return (this.spec.footprint?.mayWrite ? WRITER_MARK : "") + this.trace.hint;
+    return (this.spec.listsChanges?.() ? WRITER_MARK : "") + orderHint(this);
   }
 
   get bytes(): number {
@@ -169,7 +192,7 @@ export class Call {
   }
 
   /** Returns the call as it is sent, relative to the base that saves the most. */
-  message(runtime: number): CallMessage {
+  message(): CallMessage {
     const { id, spec, seen, fingerprint } = this;
     const message: CallMessage = { step: { id, ...spec.step }, seen, fingerprint, ...spec.fields };
     // The server has what the check decided, and would take this for a newly deployed approval.
@@ -181,7 +204,7 @@ export class Call {
     if (covers && (spec.step.approval || spec.step.effect)) message.covers = covers;
     if (spec.isInterruptible) message.interruptible = true;
     if (this.overtakes.length > 0) message.overtakes = this.overtakes.splice(0).slice(-BATCH_MAX);
-    if (runtime >= SINCE.hints) message.hint = this.hint;
+    if (this.hint) message.hint = this.hint;
     if (this.shareable === undefined) return message;
     let best = 0;
     for (const base of this.bases) {
@@ -204,16 +227,9 @@ export class Call {
     };
   }
 
-  conflictsWith({ spec: { footprint: other } }: Call): boolean {
-    const own = this.spec.footprint;
-    if (!own || !other || !(own.mayWrite || other.mayWrite)) return false;
-    for (const object of own.objects) if (other.objects.has(object)) return true;
-    return false;
-  }
-
   /** Stops listening to the call's `signal`. */
   close(): void {
-    if (this.onAbort) this.spec.signal?.removeEventListener("abort", this.onAbort);
+    this.spec.signal?.removeEventListener("abort", this.onAbort);
   }
 }
 

@@ -7,7 +7,7 @@ import { checkSchema, type Schema } from "../values/schema.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { activeTask } from "./context.js";
 import { WAIT_SUFFIX } from "./identity.js";
-import { durable, reader, type WaitOptions, waitFields } from "./operations.js";
+import { durable, reader, timeoutOf, type WaitOptions, waitFields } from "./operations.js";
 
 export interface CallbackOptions<T> extends Omit<WaitOptions, "by"> {
   /** Validates the body. One that does not match throws `ValidationError`. */
@@ -52,6 +52,7 @@ export function callback<T = unknown>(options: CallbackOptions<T> = {}): Promise
         name: id,
         target: `signal:${name}`,
         args: new Snapshot(entry.step, "callback"),
+        duration: timeoutOf(options),
         step: { uses: "signal", with: { name, ...fields }, args: { key }, sensitive },
         read: reader(schema, "callback.body"),
         signal,

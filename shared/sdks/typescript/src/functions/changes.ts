@@ -7,7 +7,7 @@ import { decodeSnapshot } from "../codec.js";
 import type { Call } from "./call.js";
 import { stemOf } from "./identity.js";
 import { BATCH_MAX, type ChangedCall, type Description } from "./protocol.js";
-import { Trace } from "./recorded.js";
+import { wasOrdered } from "./recorded.js";
 import { sizeOf } from "./sharing.js";
 
 /** A report takes no further call that would make it larger than this. */
@@ -42,7 +42,7 @@ export class ChangedCalls {
   /** Returns whether `call` may receive an entry that has another fingerprint. */
   accept(entry: Description & { step: string }, call: Call): boolean {
     // If the order depends on more than the journal, only the arguments identify a call.
-    const isOrdered = !call.trace.isUnordered && !Trace.parse(entry.hint).isUnordered;
+    const isOrdered = call.isOrdered && wasOrdered(entry);
     // These arguments belong to another entry, so calls were inserted, removed or reordered.
     const isShifted = this.recorded.has([entry.other_build, call.stem, call.fingerprint].join(" "));
     if (!entry.may_differ || call.isWait || !isOrdered || isShifted) return false;

@@ -2,7 +2,6 @@
 
 import { CallError, Permanent, TaskCancelled } from "../errors.js";
 import { failureOf } from "../values/error-classes.js";
-import { afterMicrotasks } from "./activity.js";
 import type { CallSpec } from "./call.js";
 import type { Ending } from "./execution.js";
 import type { Cleanup as Terms } from "./protocol.js";
@@ -19,6 +18,8 @@ export class Cleanup {
   ending: Ending | undefined;
   /** Runs once all branches have unwound. */
   lastAction: (() => Promise<void>) | undefined;
+  /** Fires the timers that were pending at the cancellation, and returns their number. */
+  expireTimers: (() => number) | undefined;
 
   /** The number of calls that stand for a timer that was cut short, and are not reported. */
   private excused = 0;
@@ -27,7 +28,7 @@ export class Cleanup {
 
   constructor(
     readonly terms: Terms,
-    private readonly task: string,
+    task: string,
     private readonly step: string,
     private readonly steps: readonly string[],
   ) {
@@ -46,9 +47,10 @@ export class Cleanup {
   excuse(expire: () => number): void {
     this.excused = Infinity;
     this.excused = expire();
-    afterMicrotasks(() => {
-      this.excused = 0;
-    });
+  }
+
+  endExcuses(): void {
+    this.excused = 0;
   }
 
   allows({ kind, isHandler, target, fields }: CallSpec): boolean {
@@ -58,10 +60,7 @@ export class Cleanup {
 
   /** Notes a call that will not run. */
   refuse(name: string): void {
-    if (this.excused-- > 0) return;
-    if (!this.refused.includes(name))
-      console.warn(`standfast: ${this.task}: ${this.explain([name])}`);
-    this.refused.push(name);
+    if (this.excused-- <= 0) this.refused.push(name);
   }
 
   /** An error in one branch must not keep the others from cleaning up. */

@@ -12,6 +12,8 @@ export interface TaskScope {
   execution: Execution;
   /** The enclosing named scopes, each followed by a dot. */
   prefix: string;
+  /** Inside `race`, it is aborted when this branch has lost. */
+  withdrawal?: AbortSignal;
 }
 
 interface StepScope {

@@ -258,39 +258,42 @@ export interface StepFunction<Input, Output> extends HandlerDefinition<Input, Ou
  *
  * An uncaught `CallError` is not retried, and other errors follow the task's `retry`.
  *
- * **Concurrency.** `Promise.all`, `allSettled`, `any`, `race`, async generators, pools and limiters
- * replay in any nesting. If I/O or a shared limiter changes the order of calls, a replay matches
- * each one by its arguments, its captured values and its branch. Where these contradict each other,
- * the task is blocked with `replay_mismatch`. Use `scope` to tell the branches apart.
+ * **Concurrency.** Promises keep their plain meaning, and replay in any nesting. A call is known by
+ * its name, arguments and order. If it follows I/O or a limiter that tasks share, its order may vary,
+ * so the task fails if it has made an identical call before. Use `scope` to tell them apart.
  *
- * Returning cancels the losers of races. The task fails if it leaves a rejection unhandled, or
- * returns without awaiting a call that would be dropped, such as one that needs approval.
- *
- * **Shared limiters.** Tasks can share a limiter that keeps each caller's async context, such as
- * async-mutex, or p-limit 5 or newer. With p-queue or an older p-limit, wrap the callback in
- * `AsyncResource.bind()`. If a suspended task holds a permit that another task needs, its code is
- * unwound with `AttemptEnded`, and replayed when it resumes. Otherwise, suspension never throws.
- * For a limit that holds across workers and retries, use `concurrency`.
- *
- * **Timeouts.** `AbortSignal.timeout`, `setTimeout` and `node:timers/promises` are durable in a
- * task's code, but `setInterval` is not. A timer that is pending when the task is suspended becomes
- * a step, `timer.…`. If the worker dies before that, the timer starts again. Timers that fire in
- * the process cost at most one recorded value per result.
+ * **Races.** `race` and `timeout` withdraw everything that their losers wait for. `Promise.race` and
+ * `Promise.any` see only a call that is itself a member, also through `.then()`. If it loses, its
+ * signal goes to the next wait. If it has an `approval` or `effect`, asks for input or calls a
+ * handler by name, and has not started, it is withdrawn, and made again if you await it later. Other
+ * losers keep running, as in plain JavaScript, including every async function.
  *
  * ```ts
+ * await timeout("1h", () => checkout(order)); // or throws Expired
  * await refund(request, { signal: AbortSignal.timeout(3_600_000) }); // or throws CallCancelled
  * ```
  *
- * Aborting a call withdraws its approval request. An unstarted call with an `approval` or `effect`
- * is withdrawn if it loses a race against a native timer, and is made again if you await it
- * later. An `idempotent` call throws instead, because it would get a new key. For a handler that is
- * defined elsewhere, pass its `effect` to `call`. Other losers keep running, as in plain
- * JavaScript, including those of a race against `sleep`.
+ * **Returning.** The task fails if it returns while a branch awaits anything but a signal, unless
+ * that branch was cancelled or has lost a race. It also fails if it leaves a rejection unhandled.
+ *
+ * **Time and randomness.** `Date`, `Temporal.Now` and `performance.now` read the time of the last
+ * result or timer. `Math.random`, `randomUUID`, `randomBytes` and `randomInt` repeat their values on
+ * replay. `getRandomValues` and `randomFill` are refused. Steps see the real ones.
+ *
+ * **Timers.** `AbortSignal.timeout`, `setTimeout` and `node:timers/promises` are durable in a task's
+ * code, but `setInterval` and timers with `unref()` are not. A timer that is pending when the task is
+ * suspended becomes a step, `timer.…`. If the worker dies before that, the timer starts again. Timers
+ * that fire in the process cost one recorded value per result. A changed duration is a mismatch.
+ *
+ * **Shared limiters.** Tasks can share a limiter that keeps each caller's async context, such as
+ * async-mutex, or p-limit 5 or newer. With p-queue or an older p-limit, wrap the callback in
+ * `AsyncResource.bind()`. If a task waits for over a second for anything but its calls, the suspended
+ * code of other tasks may be unwound with `AttemptEnded` to free its permits, and is replayed when it
+ * resumes. For a limit that holds across workers and retries, use `concurrency`.
  *
  * **Cancellation.** When the task is cancelled, fails or passes its deadline, pending calls throw
- * `TaskCancelled`, and its `signal` is aborted. Code that waits only for a native timer is woken
- * early, and its next call throws. Inside `new Promise`, pass rejections on, or your `finally`
- * block is never reached.
+ * `TaskCancelled`, and its `signal` is aborted. A pending `setTimeout` fires early, and the next call
+ * throws. Inside `new Promise`, pass rejections on, or your `finally` block is never reached.
  */
 export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Output> {
   (...args: Arguments<Input, ChildOptions & Cancellable>): Promise<Result<Output>>;

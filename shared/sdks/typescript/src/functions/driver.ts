@@ -1,9 +1,10 @@
 // One attempt of a function: replays its journal, sends its calls and decides when to suspend.
 
+import { randomBytes } from "node:crypto";
 import { performance } from "node:perf_hooks";
-import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import { decodeSnapshot } from "../codec.js";
 import type { Handler } from "../handler.js";
+import { clearTimeout, nextIteration, setTimeout } from "../real-timers.js";
 import type { TaskOrigin } from "../tenancy.js";
 import type { Schemas } from "../types.js";
 import { describe } from "../worker/diagnostics.js";
@@ -11,13 +12,12 @@ import type { Cancellation } from "../worker/handler-call.js";
 import { runOutsideScope } from "../worker/process-guard.js";
 import type { Call } from "./call.js";
 import type { Cleanup } from "./cleanup.js";
-import { isSharing, relieve } from "./contention.js";
 import { runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import { type Ending, Execution, type Runner } from "./execution.js";
-import { stemOf } from "./identity.js";
 import {
   BATCH_MAX,
+  type Beginning,
   CLOSE_MAX,
   type Completion,
   type Description,
@@ -29,7 +29,7 @@ import {
 } from "./protocol.js";
 import { lags, Suspension } from "./suspension.js";
 import { Timers } from "./timers.js";
-import { SINCE } from "./versions.js";
+import { relieve, sharing } from "./unwinding.js";
 
 /** The calls that a function can always run at once. Further ones need its worker's spare slots. */
 const OWN_SLOTS = 16;
@@ -40,18 +40,21 @@ const BATCH_BYTES_MAX = 1 << 20;
 /** The polling interval of a function that cannot suspend. It doubles while nothing settles. */
 const POLL_MS_MIN = 25;
 const POLL_MS_MAX = 500;
-/** Bounds the wait for I/O or a promise of the code that may never finish. */
-const BUSY_MS_MAX = 10_000;
-/** The same for a recorded call, if I/O is under way or other functions share a limiter. */
-const REPLAY_MS_MAX = 120_000;
-/** After this long, a promise that nothing here will settle is taken for a wait for a permit. */
+/**
+ * Nothing shows whether code that is idle waits for I/O or will never continue. This is how long a
+ * replay waits for a recorded call, and when a function starts to free shared permits.
+ */
 const STALL_MS = 1000;
+/** How long code may keep its slot with short timers, or take to unwind in a cleanup. */
+const BUSY_MS_MAX = 10_000;
+/** Replaces both for code that is known to wait for I/O or a shared limiter. */
+const UNORDERED_MS_MAX = 120_000;
 
 /** The server and worker as a function sees them. `replay` provides them from a journal. */
 export interface FunctionHost {
   readonly claim: Pick<
     Schemas["Claim"],
-    "task" | "step" | "attempt" | "input" | "limited" | "approved" | "sensitive"
+    "task" | "step" | "attempt" | "input" | "approved" | "sensitive"
   > &
     TaskOrigin;
   readonly signal: Pick<Cancellation, "aborted" | "reason" | "addEventListener">;
@@ -68,6 +71,8 @@ export interface FunctionHost {
   ): Promise<Completion | undefined>;
   /** The time in milliseconds, by which native timers are measured. */
   readonly clock?: () => number;
+  /** Replaces the real time and the random seed of a function that has none yet. */
+  readonly begin?: (() => Beginning) | undefined;
   /** Appends a line to the attempt's log. */
   log?(line: string): void;
   /** Makes the function ready again after its suspension. It outlives the host. */
@@ -107,9 +112,7 @@ export class Driver implements Runner {
   /** The furthest position that the code has reached, and when. */
   private progress = { position: 0, at: performance.now() };
   private relievedAt = 0;
-  /** Whether waiting for a promise of the code has failed to produce a better match. */
-  private isImpatient = false;
-  /** Whether the code may have microtasks left to run. */
+  /** Whether the code has run outside a turn, and may have microtasks left. */
   private isActive = false;
   private wake: (() => void) | undefined;
 
@@ -158,18 +161,9 @@ export class Driver implements Runner {
     return performance.now() - this.progress.at;
   }
 
-  /** Whether the code is known to wait for other functions or shared connections. */
-  private get isContended(): boolean {
-    return isSharing(this.definition) || this.execution.calls.recorded.isUnordered;
-  }
-
-  /** Whether the code may make a call or set a timer before it receives anything. */
-  private get mayResume(): boolean {
-    const { activity } = this.execution;
-    if (activity.isBusy) return this.waitedMs < BUSY_MS_MAX;
-    if (this.isImpatient || !activity.isWaiting) return false;
-    this.isImpatient = this.waitedMs > (this.isContended ? BUSY_MS_MAX : STALL_MS);
-    return !this.isImpatient;
+  /** Whether the code is known to wait for I/O or for other functions. */
+  private get isUnordered(): boolean {
+    return sharing.has(this.definition) || !this.execution.calls.isOrdered;
   }
 
   private newExecution(replayedFor?: Set<string>): Execution {
@@ -188,14 +182,12 @@ export class Driver implements Runner {
     for (const id of new Set([...this.open, ...Object.keys(this.described)])) {
       execution.noteOpen(id, this.described[id] ?? {});
     }
-    const { limited, input, sensitive, approved = false } = this.host.claim;
+    const { input, sensitive, approved = false } = this.host.claim;
     execution.isApproved = approved;
     execution.isSensitive = Boolean(sensitive?.length);
-    execution.limited = limited ?? [];
     execution.masker.addInput(input, sensitive, this.definition.options.sensitive);
     this.onStart?.(execution);
-    execution.attach(this, input);
-    this.onActivity();
+    execution.attach(this, input, this.host.begin ?? begin);
   }
 
   private restart(): Promise<void> {
@@ -209,45 +201,41 @@ export class Driver implements Runner {
   private advance(): Action {
     const { execution, host } = this;
     if (this.isActive) return this.letCodeRun();
-    execution.review();
-    const { ending, calls, cleanup } = execution;
+    const { ending, mismatch, calls, cleanup, timers } = execution;
+    if (mismatch) return this.reportMissing(mismatch.id, mismatch.reason);
+    const hasFailed = ending && "error" in ending;
+    const turn = hasFailed ? undefined : execution.takeTurn();
+    if (turn) return turn;
     const { inserted } = calls.changes;
     if (inserted) return this.reportMismatch(inserted.id, inserted);
     const urgent = (calls.changes.isUrgent || ending) && calls.changes.nextReport();
     if (urgent) return this.sync(urgent);
-    const unmade = ending && "error" in ending && this.callOfOtherBuild();
-    if (unmade) {
-      const { type, message, stack } = describe(ending.error);
-      const shown = execution.masker.error(stack, type);
-      console.warn(`standfast: ${execution.task}: replay threw before ${unmade}: ${shown}`);
-      return this.sync({ missing: unmade, error: `${type}: ${message}` });
-    }
-    if (ending && ("error" in ending || cleanup)) return this.flush(ending) ?? this.leave(ending);
-    if (host.signal.aborted) return execution.streams.advance() ? undefined : this.stop();
-    if (this.isActive || execution.followRaces()) return undefined;
-    if (execution.holds > 0) return this.idle();
+    const unmade = hasFailed && this.callOfOtherBuild();
+    if (unmade) return this.reportMissing(unmade, ending.error);
+    if (ending && (hasFailed || cleanup)) return this.flush(ending) ?? this.leave(ending);
+    if (!execution.isHeld && (execution.review() || execution.ending !== ending)) return undefined;
+    if (host.signal.aborted) return this.stop();
+    if (execution.isHeld) return this.idle();
     if (execution.replayReasons.size > 0)
       return this.running.size > 0 ? this.idle() : this.restart();
-    const [doubtful] = calls.doubtful;
-    if (doubtful) return this.matchCancelled(doubtful);
     const unblocking = this.unblockSignal();
     if (unblocking) return unblocking;
-    if (execution.streams.advance()) return undefined;
     this.takeCompletions();
-    if (execution.isCatchingUp && execution.timers.mayReplay) {
-      const outcome = execution.timers.replay(this.mayResume);
-      if (outcome) return outcome === "wait" ? this.stall() : undefined;
-    }
-    if (execution.isLive && execution.timers.fireHeld()) return undefined;
+    const hasFired = !ending && (timers.replay() || (execution.isLive && timers.fireDue()));
+    if (hasFired || execution.mismatch) return undefined;
     if (cleanup?.hasBegun && calls.size === 0 && this.concludeCleanup(cleanup)) return undefined;
     if (execution.nextEntry) return this.deliver(execution.nextEntry);
     if (cleanup && !cleanup.hasBegun) {
-      if (execution.activity.isBusy && this.waitedMs < BUSY_MS_MAX) return this.idle(POLL_MS_MAX);
+      // Code that is in the middle of I/O may be about to enter its `try` block.
+      if (execution.awaitsCallback && this.waitedMs < STALL_MS) return this.idle(STALL_MS / 4);
       return void execution.beginCleanup(cleanup);
     }
     if (this.isBehind || this.completions.size > 0) return this.sync({});
-    if (calls.unmatched.size > 0) return this.matchOpenCalls();
     stalledReplays.delete(this);
+    // A replay creates the task's own objects anew, and leaves those of the process as they are.
+    if (execution.data.hasUnstored && this.running.size === 0 && !ending) return this.restart();
+    if (!ending) execution.data.dropUnstored();
+    if (execution.ending !== ending) return undefined;
     const report = calls.changes.nextReport();
     if (report) return this.sync(report);
     const cancelling = this.cancel();
@@ -264,29 +252,23 @@ export class Driver implements Runner {
   private callOfOtherBuild(): string | undefined {
     const { calls, cleanup, expected } = this.execution;
     if (cleanup || this.host.signal.aborted) return undefined;
-    const isMade = (id: string) =>
-      [...calls.unmatched].some((it) => calls.recorded.resembles(id, it));
-    return [...expected].find((id) => calls.changes.isOfOtherBuild(id) && !isMade(id));
+    return [...expected].find((id) => calls.changes.isOfOtherBuild(id));
   }
 
   private leave(exit: Exit): undefined {
     this.exit = exit;
   }
 
-  private letCodeRun(): Promise<void> {
-    return new Promise((resolve) =>
-      setImmediate(() => {
-        this.isActive = false;
-        resolve();
-      }),
-    );
+  private async letCodeRun(): Promise<void> {
+    await nextIteration();
+    this.isActive = false;
   }
 
   /** Like a handler, code that works outside a step keeps its slot and may still succeed. */
   private stop(): Action {
     const { isComputing, ending, calls, expected, timers } = this.execution;
     const isWorking = !timers.hasDurable && !this.execution.isCatchingUp;
-    if (isComputing && isWorking) return timers.fireHeld() ? undefined : this.idle();
+    if (isComputing && isWorking) return timers.fireDue() ? undefined : this.idle();
     const isComplete = ending && calls.size + expected.size === 0;
     return this.leave(isComplete ? ending : { error: this.host.signal.reason });
   }
@@ -294,16 +276,20 @@ export class Driver implements Runner {
   /** Ends a cleanup step whose code has no open call. Returns false if the code may continue. */
   private concludeCleanup(cleanup: Cleanup): boolean {
     const { execution, waitedMs } = this;
-    const { activity, timers } = execution;
-    if (timers.isAwaited && !(activity.isBusy && this.mayResume)) {
-      execution.turn(() => cleanup.excuse(() => timers.expire()));
+    const { expireTimers } = cleanup;
+    if (expireTimers) {
+      cleanup.expireTimers = undefined;
+      execution.enqueue(() => cleanup.excuse(expireTimers));
+      execution.enqueue(() => cleanup.endExcuses());
       return true;
     }
-    const patienceMs = activity.isBusy || this.isContended ? REPLAY_MS_MAX : BUSY_MS_MAX;
-    if (cleanup.isFinished ? this.mayResume : waitedMs < patienceMs) return false;
+    // One branch can end the code while another waits in its `finally` block.
+    const isDone = cleanup.isFinished && (cleanup.isAbandoned || !execution.timers.isAwaited);
+    if (!isDone && waitedMs < (this.isUnordered ? UNORDERED_MS_MAX : BUSY_MS_MAX)) return false;
     const { lastAction } = cleanup;
     cleanup.lastAction = undefined;
-    if (lastAction) execution.turn(() => void lastAction().catch((error) => execution.fail(error)));
+    if (lastAction)
+      execution.enqueue(() => void lastAction().catch((error) => execution.fail(error)));
     else execution.ending = cleanup.outcome();
     return true;
   }
@@ -312,13 +298,15 @@ export class Driver implements Runner {
   private flush(ending: Ending): Action {
     const isFailing = "error" in ending && !this.execution.cleanup;
     if (!isFailing || this.host.signal.aborted) return undefined;
+    this.execution.races.review();
     return this.cancel(true) ?? this.reportUnread();
   }
 
   /** Asks for the older signals that other waits may have. No other event may come in between. */
   private unblockSignal(): Action {
-    const { blockers, calls, runtime, isBeforeCleanup, isCurrent, timers } = this.execution;
-    if (blockers.length === 0 || isBeforeCleanup) return undefined;
+    const { signals, calls, isBeforeCleanup, isCurrent, timers, ending } = this.execution;
+    const { blockers } = signals;
+    if (blockers.length === 0 || isBeforeCleanup || ending) return undefined;
     if (!isCurrent) return this.sync({});
     const room = Math.min(BATCH_MAX, OPEN_MAX - this.open.size);
     const waits = take(blockers, room, (call) => calls.unsent.has(call));
@@ -326,7 +314,7 @@ export class Driver implements Runner {
     timers.record();
     if (timers.outbox.length > 0) return this.recordTimers();
     for (const call of waits) calls.unsent.delete(call);
-    return this.sync({ calls: waits.map((call) => call.message(runtime)) });
+    return this.sync({ calls: waits.map((call) => call.message()) });
   }
 
   private takeCompletions(): void {
@@ -340,20 +328,13 @@ export class Driver implements Runner {
 
   private deliver(entry: JournalEntry): Action {
     const { execution } = this;
-    if (Timers.owns(entry.step)) {
-      const isDelivered =
-        execution.deliverToTimer(entry, false) ||
-        (!this.mayResume && execution.deliverToTimer(entry, true));
-      if (!isDelivered) return this.stall();
-    } else {
-      const call = execution.pending.get(entry.step);
-      if (entry.fingerprint && entry.fingerprint !== call?.fingerprint) {
-        if (!call) return this.awaitCall(entry.step);
-        const isKept = execution.calls.changes.accept(entry, call);
-        if (!isKept) return this.reportMismatch(entry.step, call);
-      }
-      execution.deliver(entry);
+    const call = execution.pending.get(entry.step);
+    if (entry.fingerprint && entry.fingerprint !== call?.fingerprint && !Timers.owns(entry.step)) {
+      if (!call) return this.awaitCall(entry.step);
+      const isKept = execution.calls.changes.accept(entry, call);
+      if (!isKept) return this.reportMismatch(entry.step, call);
     }
+    execution.deliver(entry);
     this.pollMs = POLL_MS_MIN;
     this.refusedSuspensions = 0;
     const { position } = execution;
@@ -361,60 +342,30 @@ export class Driver implements Runner {
     return undefined;
   }
 
-  /** Decides which of the unmatched calls are open on the server, and which are new. */
-  private matchOpenCalls(): Action {
-    const { calls, expected } = this.execution;
-    const stems = new Set([...calls.unmatched].map(({ stem }) => stem));
-    const id = [...expected].find((it) => stems.has(stemOf(it)));
-    return id === undefined ? void this.numberUnmatched(false) : this.awaitCall(id);
-  }
-
-  /** If the call was never sent, it was rejected before the next event. */
-  private matchCancelled(call: Call): Action {
-    const { execution } = this;
-    const id = execution.calls.possibleRecord(call);
-    return id ? this.awaitCall(id) : void execution.turn(() => execution.calls.cancel(call));
-  }
-
-  private numberUnmatched(onlyCancelled: boolean): boolean {
-    const { execution } = this;
-    const { unmatched } = execution.calls;
-    if (![...unmatched].some(({ isCancelled }) => isCancelled || !onlyCancelled)) return false;
-    execution.turn(() => execution.calls.numberUnmatched(onlyCancelled));
-    return true;
-  }
-
-  /** Finds the call that a recorded one stands for, waits for it, or reports it as missing. */
+  /** Waits for the code to make a recorded call, or reports it as missing. */
   private awaitCall(id: string): Action {
     const { execution, waitedMs } = this;
-    const { activity, calls, timers, ending } = execution;
-    if (activity.isBusy && waitedMs < (ending ? BUSY_MS_MAX : REPLAY_MS_MAX)) {
-      return this.idle(POLL_MS_MAX);
+    const { timers, ending } = execution;
+    if (!ending && timers.fireDue()) return undefined;
+    const patienceMs = this.isUnordered ? UNORDERED_MS_MAX : STALL_MS;
+    const isWorking = execution.awaitsCallback || timers.isDueSoon;
+    if (ending || waitedMs > (isWorking ? UNORDERED_MS_MAX : patienceMs)) {
+      return this.reportMismatch(id);
     }
-    if (calls.adopt(id, this.mayResume) || this.numberUnmatched(true)) return undefined;
-    const patienceMs = this.isContended ? REPLAY_MS_MAX : BUSY_MS_MAX;
-    if (!ending && activity.isWaiting && waitedMs < patienceMs) {
-      if (calls.size > 0) stalledReplays.add(this);
-      return this.stall();
-    }
-    if (timers.fireHeld(true)) return undefined;
-    if (execution.isComputing) return this.stall();
-    if (!ending && timers.hasRecent && waitedMs < BUSY_MS_MAX) return this.idle(POLL_MS_MAX);
-    const twin = [...calls.unmatched].find((it) => calls.recorded.resembles(id, it));
-    if (twin) return this.reportMismatch(id);
-    return this.numberUnmatched(false) ? undefined : this.reportMismatch(id);
+    if (execution.hasPendingCalls) stalledReplays.add(this);
+    return this.stall();
   }
 
   /** Waits for a promise of the code, and frees the permit that it may be waiting for. */
   private stall(): Action {
     const { execution, waitedMs } = this;
     const now = performance.now();
-    if (waitedMs > STALL_MS && now - this.relievedAt > STALL_MS && execution.activity.isWaiting) {
+    if (waitedMs > STALL_MS && now - this.relievedAt > STALL_MS && !execution.timers.isDueSoon) {
       this.relievedAt = now;
       relieve(execution, waitedMs > BUSY_MS_MAX / 2);
       // Replays that each need several permits at once can hold one another up for ever.
       const [oldest] = stalledReplays;
-      const isRival = oldest?.definition === this.definition || isSharing(this.definition);
+      const isRival = oldest?.definition === this.definition || sharing.has(this.definition);
       if (stalledReplays.has(this) && oldest !== this && isRival && this.running.size === 0) {
         execution.discard();
         execution.unwind();
@@ -426,11 +377,21 @@ export class Driver implements Runner {
   }
 
   private async reportMismatch(id: string, changed?: Call): Promise<void> {
-    const { calls, cleanup, runtime } = this.execution;
+    const { calls, cleanup } = this.execution;
     // A cleanup step may not send the calls of its function.
     const isChange = changed && !cleanup;
-    await this.sync(isChange ? { calls: [changed.message(runtime)] } : calls.reportMissing(id));
+    await this.sync(isChange ? { calls: [changed.message()] } : calls.reportMissing(id));
     if (!this.exit) throw new Error("the journal changed during replay");
+  }
+
+  /** Ends the attempt at a recorded call. The server stores only one line of the `reason`. */
+  private async reportMissing(id: string, reason: unknown): Promise<void> {
+    if (reason === undefined) return this.reportMismatch(id);
+    const { task, masker } = this.execution;
+    const { type, message, stack } = describe(reason);
+    console.error(`standfast: ${task}: replay stopped at ${id}: ${masker.error(stack, type)}`);
+    await this.sync({ missing: id, error: `${type}: ${message}` });
+    if (!this.exit) throw reason;
   }
 
   /** Sends the cancellations. Returns `undefined` if there are none. */
@@ -450,15 +411,15 @@ export class Driver implements Runner {
 
   /** Reports late cancellations and lost races, before a new call can repeat their effects. */
   private reportDiscarded(): Action {
-    const { abandoned, discarded, unsent } = this.execution.calls;
+    const { losers, discarded, unsent } = this.execution.calls;
     const [next] = unsent;
-    if (!next || !(abandoned.mayRepeat(next) || discarded.length > 0)) return undefined;
+    if (!next || !(losers.mayRepeat(next) || discarded.length > 0)) return undefined;
     // Open calls go first, because the code may have made them before it cancelled.
     if ([...unsent].some(({ id }) => this.open.has(id))) return undefined;
     // A replay must know the timer that has won.
     const recording = this.recordTimers();
     if (recording) return recording;
-    discarded.push(...abandoned.takeBefore(next));
+    discarded.push(...losers.takeBefore(next));
     return this.sendDiscarded();
   }
 
@@ -466,7 +427,7 @@ export class Driver implements Runner {
   private reportUnread(): Action {
     const { calls, cleanup, isCatchingUp } = this.execution;
     if (cleanup || isCatchingUp) return undefined;
-    calls.discarded.push(...calls.abandoned.takeAll());
+    calls.discarded.push(...calls.losers.takeAll());
     return this.sendDiscarded();
   }
 
@@ -492,7 +453,7 @@ export class Driver implements Runner {
   /** Sends new calls and starts local ones. Returns `undefined` if there are none. */
   private send(): Action {
     const { execution, offered, running } = this;
-    const { timers, runtime } = execution;
+    const { timers, ending } = execution;
     const { inline, cancelled, unsent } = execution.calls;
     if (unsent.size + inline.size + timers.outbox.length === 0) return undefined;
     if (unsent.size > 0) timers.record();
@@ -502,14 +463,15 @@ export class Driver implements Runner {
     if (restricted && this.isRoot === undefined) return this.sync({});
     if (restricted && !this.isRoot) {
       const message = "continueAsNew() is not available in a child task or a step of a larger plan";
-      execution.refuse(restricted, message);
-      return this.letCodeRun();
+      execution.settleAsFailed(restricted, message);
+      return Promise.resolve();
     }
     const waiting = take(inline, BATCH_MAX, (it) => !offered.has(it) && !running.has(it.id));
     const local = calls.filter((call) => this.handlerOf(call) && !cancelled.has(call));
     // A tool's context may have changed while it waited for its approval, so it is sent again.
     const room = BATCH_MAX - timers.outbox.length - calls.length;
     const start = this.startable([...waiting.slice(0, room), ...local]);
+    if (execution.ending !== ending) return Promise.resolve();
     const sent = [...start.filter((it) => it.spec.covers && inline.has(it)), ...calls];
     if (calls.length + start.length === 0) return undefined;
     for (const call of calls) {
@@ -517,7 +479,7 @@ export class Driver implements Runner {
       if (call.spec.body) inline.add(call);
     }
     for (const call of start) if (call.spec.body) offered.add(call);
-    const messages = [...timers.outbox.splice(0), ...sent.map((it) => it.message(runtime))];
+    const messages = [...timers.outbox.splice(0), ...sent.map((it) => it.message())];
     this.progress.at = performance.now();
     return this.sync({ calls: messages, start: start.map(({ id }) => id) });
   }
@@ -526,26 +488,24 @@ export class Driver implements Runner {
   private startable(candidates: Call[]): Call[] {
     const { running, execution } = this;
     const free = OWN_SLOTS - (running.size - this.spares) + this.host.spareSlots;
-    const hasFootprints = free > 0 && candidates.some(({ spec }) => spec.footprint);
-    const active = [...(hasFootprints ? running : [])].flatMap(
-      (id) => execution.pending.get(id) ?? [],
-    );
-    return take(candidates, free, (call) => {
-      const isFree = !active.some((other) => call.conflictsWith(other));
-      if (isFree) active.push(call);
-      return isFree;
+    const active = [...running].flatMap((id) => execution.pending.get(id)?.spec.recording ?? []);
+    const starting: typeof active = [];
+    return take(candidates, free, ({ id, spec: { recording } }) => {
+      if (recording && !recording.mayStart(id, active, starting)) return false;
+      if (recording) starting.push(recording);
+      return true;
     });
   }
 
   /** Open calls go first, so that a mismatch is found before anything new runs. */
   private nextBatch(reserved: number): Call[] {
-    const { abandoned, unsent, pending } = this.execution.calls;
+    const { losers, unsent, pending } = this.execution.calls;
     if (unsent.size === 0) return [];
     const known = [...this.open].map((id) => pending.get(id)).filter((it) => it !== undefined);
     let calls = take(known, BATCH_MAX - reserved, (call) => unsent.has(call));
     if (calls.length === 0) {
       calls = take(unsent, Math.min(BATCH_MAX, OPEN_MAX - this.open.size) - reserved);
-      const repeat = calls.findIndex((call) => abandoned.mayRepeat(call));
+      const repeat = calls.findIndex((call) => losers.mayRepeat(call));
       if (repeat >= 0) calls.length = repeat;
     }
     let bytes = 0;
@@ -568,14 +528,14 @@ export class Driver implements Runner {
     const { size } = this.open;
     for (const id of this.running) {
       const call = pending.get(id);
-      if (!call?.spec.isInterruptible || call.isCancelled || execution.isForgotten(call)) continue;
+      if (!call?.spec.isInterruptible || call.isCancelled) continue;
       call.isCancelled = true;
       cancelled.add(call);
     }
     if (cancelled.size > 0 && this.running.size > 0) return this.cancel() ?? this.idle();
     if (this.running.size > 0) return this.idle();
-    // Only the server knows whether such a call would wait, and so be dropped.
-    const mustClose = size > CLOSE_MAX || inline.size > 0 || this.hasForgottenCall();
+    if (pending.values().some((it) => it.isUnwinding)) return this.wait();
+    const mustClose = size > CLOSE_MAX || inline.size > 0;
     const recording = execution.position > 0 || size > 0 ? this.recordTimers() : undefined;
     if (recording) return recording;
     if (mustClose && size < this.openAtClose) {
@@ -593,32 +553,26 @@ export class Driver implements Runner {
     const isWaiting = execution.calls.all.some(({ spec }) => spec.step.uses === "signal");
     if (isWaiting) await this.sync({ close: true });
     while (this.isBehind && !this.exit) await this.sync({});
-    const { unread } = execution;
+    const unread = execution.signals.allUnread;
     while (unread.length > 0 && !this.exit) {
       await this.sync({ unread: unread.splice(0, BATCH_MAX) });
     }
     this.exit ??= ending;
   }
 
-  private hasForgottenCall(): boolean {
-    return this.execution.calls.all.some((call) => this.execution.isForgotten(call));
-  }
-
   private wait(): Action {
-    const { activity, calls, timers } = this.execution;
+    const { calls, timers, cleanup, isComputing, task, expected } = this.execution;
     const { pending, undecided } = calls;
     const local = [...this.running].filter((id) => pending.has(id)).length + undecided.size;
     const isRemote = pending.size > local || timers.hasDurable;
     if (this.running.size + undecided.size > 0) return isRemote ? this.poll() : this.idle();
-    const isPatient = this.waitedMs < BUSY_MS_MAX;
-    if (pending.size === 0 && !timers.hasDurable) {
-      const isOccupied = activity.isBusy || timers.isDueSoon || (activity.isWaiting && isPatient);
-      if (isOccupied || !timers.hasPending || this.execution.runtime < SINCE.nativeTimers)
-        return this.stall();
-      if (this.execution.cleanup) return this.stall();
-    } else if (isPatient && (activity.isBusy || timers.isDueSoon)) return this.poll();
-    const lagMs = Math.min(2 * (lags.get(this.definition) ?? 0), REPLAY_MS_MAX);
-    if (this.waitedMs < lagMs && activity.isWaiting) return this.poll();
+    // On another build, suspending without an open call would be a mismatch.
+    const missing = expected.values().find((id) => calls.changes.isOfOtherBuild(id));
+    if (missing) return this.awaitCall(missing);
+    if (isComputing && (!timers.hasPending || timers.isReleased || cleanup)) return this.stall();
+    if (timers.isDueSoon && !isRemote) return this.stall();
+    const lagMs = Math.min(2 * (lags.get(task) ?? 0), UNORDERED_MS_MAX);
+    if (this.waitedMs < (timers.isDueSoon ? BUSY_MS_MAX : lagMs)) return this.poll();
     return this.persistTimers() ?? this.suspend();
   }
 
@@ -639,11 +593,10 @@ export class Driver implements Runner {
   private async suspend(): Promise<void> {
     const { execution } = this;
     const { actions } = execution;
-    execution.warnOfLostApprovals();
     await this.sync({ suspend: true });
     if (this.exit === "suspended") {
       const { wake, clock } = this.host;
-      const suspension = new Suspension(this.definition, this.progress.at, wake, clock);
+      const suspension = new Suspension(execution.task, this.progress.at, wake, clock);
       execution.suspend(suspension);
       if (execution.actions > actions) suspension.onStirred(false);
     }
@@ -678,8 +631,10 @@ export class Driver implements Runner {
       runtime: RUNTIME,
       cleanup,
       ...(this.definition.isPinned && { pinned: true }),
+      ...(request.calls?.length && execution.unstoredBeginning),
       ...request,
     });
+    if (response.seed) execution.unstoredBeginning = undefined;
     if (request.describe) {
       execution.configure(response);
       this.described = response.described ?? {};
@@ -694,6 +649,9 @@ export class Driver implements Runner {
     execution.isCurrent = execution.received >= response.length;
     this.isBehind ||= !execution.isCurrent;
     for (const claim of response.claims ?? []) this.runCall(claim);
+    for (const call of response.started?.map((id) => execution.pending.get(id)) ?? []) {
+      if (call) call.hasStarted = true;
+    }
   }
 
   /** Lets the next call of a step try for the slot that another has freed. */
@@ -715,16 +673,16 @@ export class Driver implements Runner {
     claim.input ??= spec.args && decodeSnapshot(spec.args);
     this.execution.masker.add("args", claim.input, spec.step.sensitive); // It may be modified.
     call.hasStarted = true;
+    spec.recording?.onClaimed(call);
     const isSpare = this.running.size - this.spares >= OWN_SLOTS;
     if (isSpare) this.spares++;
     this.running.add(id);
     this.refusedSuspensions = 0;
-    const checkState = spec.kind === "inline" ? this.execution.conversation?.watch(id) : undefined;
     const run = () => this.host.runCall(claim, this.handlerOf(call), isSpare);
     const runAsStep = () => runOutsideTask(() => runOutsideScope(run));
     const context = spec.body && call.context;
-    void (context?.runInAsyncScope(runAsStep) ?? run()).then(({ position, output } = {}) => {
-      checkState?.();
+    void (context?.runInAsyncScope(runAsStep) ?? run()).then(({ position, output, at_ms } = {}) => {
+      spec.recording?.onAttemptEnded();
       spec.onAttemptEnded?.();
       this.running.delete(id);
       this.offered.delete(call);
@@ -739,12 +697,17 @@ export class Driver implements Runner {
           hint,
           status: "succeeded",
           output,
+          at_ms,
         });
       // A running call cannot be cancelled, but its retry can.
       if (call.isCancelled && pending.has(id)) cancelled.add(call);
       this.wake?.();
     });
   }
+}
+
+function begin(): Beginning {
+  return { started_at_ms: Date.now(), seed: randomBytes(16).toString("hex") };
 }
 
 /** Returns the first matching items without visiting the rest. */

@@ -3,50 +3,55 @@
 // The code runs in *turns*. Each starts with one event, such as an entry or a timer, and ends when
 // its microtasks have run. Replay repeats the same events in the same order.
 
-import { setImmediate, setTimeout } from "node:timers";
 import type { RunningTurn } from "../conversations/running-turn.js";
 import { AttemptEnded, CallCancelled, Permanent } from "../errors.js";
+import { setImmediate, setTimeout } from "../real-timers.js";
 import type { TaskOrigin } from "../tenancy.js";
 import { describe } from "../worker/diagnostics.js";
 import { Masker } from "../worker/masker.js";
 import { runInScope, type Scope } from "../worker/process-guard.js";
-import { Activity, afterMicrotasks } from "./activity.js";
-import type { Call, CallSpec, Receiver } from "./call.js";
+import type { Call, CallSpec } from "./call.js";
 import { Calls } from "./calls.js";
 import { Cleanup } from "./cleanup.js";
-import { checkDoubtfulHandovers, refuseMixedContext, retain } from "./contention.js";
-import { executions, runInTask, runOutsideTask } from "./context.js";
+import { TaskClock } from "./clock.js";
+import { activeTask, executions, misuse, runInTask, runOutsideTask } from "./context.js";
 import type { TaskContext, TaskDefinition } from "./definitions.js";
+import { Generator } from "./generator.js";
+import { replaceGlobals } from "./globals/install.js";
 import { CallIds } from "./identity.js";
 import { watchModelRequests } from "./model-requests.js";
+import { NativeRaces } from "./native-races.js";
+import { unrecorded } from "./own-data/ownership.js";
+import { Tracker } from "./own-data/tracker.js";
 import {
-  announceAsync,
-  currentOrigin,
-  markAsRead,
-  observeCallers,
-  type PromiseNode,
-  startBranch,
-} from "./promises.js";
-import { type Description, type JournalEntry, RUNTIME, type SyncResponse } from "./protocol.js";
+  type Beginning,
+  type Description,
+  type JournalEntry,
+  RUNTIME,
+  type SyncResponse,
+} from "./protocol.js";
 import { Result } from "./result.js";
 import { sizeOf } from "./sharing.js";
 import { Signals } from "./signals.js";
-import { Streams } from "./streams.js";
-import { TimedOutCalls } from "./timed-out.js";
-import { followTimeoutSignals } from "./timeout-signal.js";
 import { Timers } from "./timers.js";
+import { runTurn, turnOwner } from "./turns.js";
+import { UnfinishedBranches } from "./unfinished.js";
+import { retain, sharing } from "./unwinding.js";
 import { SINCE } from "./versions.js";
 
-/** Unwound code that makes more calls than this is retrying them for ever, and is left waiting. */
-const UNWOUND_CALLS_MAX = 10_000;
+/** Code that has this many calls rejected at once is retrying them for ever, and is left waiting. */
+const REJECTIONS_MAX = 10_000;
 /** How long after a timer is due its function may resume here, before the timer is released. */
 const RESUME_MS = 5000;
+
+// On import, because a library may keep the function that it finds when it is loaded.
+replaceGlobals();
 
 export type Ending = { output: unknown } | { error: unknown };
 
 /** The attempt that runs the code, or its suspension. */
 export interface Runner {
-  /** The code has run, or can continue. */
+  /** There is something new to act on. */
   onActivity?(): void;
   /** The code has done something after its suspension. */
   onStirred?(isDiscarded: boolean): void;
@@ -54,12 +59,25 @@ export interface Runner {
   clock(): number;
 }
 
+interface Event {
+  /** Absent while the work of a `hold` is unfinished. */
+  run: (() => void) | undefined;
+  /** False if its place among the events depends on I/O. */
+  readonly isOrdered: boolean;
+}
+
 export class Execution implements Scope {
-  readonly activity = new Activity(this);
   readonly masker = new Masker();
-  readonly streams = new Streams(this);
+  readonly races = new NativeRaces(this);
+  readonly data = new Tracker(this);
+  readonly signals = new Signals(this);
   calls: Calls;
   timers: Timers;
+  /** The time and random values of the code. The journals of earlier versions have neither. */
+  clock: TaskClock | undefined;
+  generator: Generator | undefined;
+  /** Set until the server has stored the origin of those two. */
+  unstoredBeginning: Beginning | undefined;
   /** Set in a cleanup step. */
   cleanup: Cleanup | undefined;
   /** Set once the function of a conversation has read its state. */
@@ -74,69 +92,50 @@ export class Execution implements Scope {
   recorded = 0;
   /** Whether it has received all entries that its calls so far may have caused. */
   isCurrent = true;
-  /** The meters that the leases of the task limit. */
-  limited: readonly string[] = [];
   /** Whether the function itself has needed an approval. */
   isApproved = false;
   /** Whether the function itself has sensitive values. */
   isSensitive = false;
   ending: Ending | undefined;
+  /** Set if this code cannot replay a recorded call exactly. */
+  mismatch: { id: string; reason: Error | undefined } | undefined;
+  /** The number of turns so far, and the call whose entry has started the current one, if any. */
+  turns = 0;
+  cause: string | undefined;
   /** The number of calls, cancellations and timers of the code. */
   actions = 0;
   /** The number of its calls that ask a model, through any adapter. */
   modelCalls = 0;
-  /** How often the code has continued. */
-  resumptions = 0;
-  /** The unfinished work of `hold`. */
-  holds = 0;
-  /** The call whose entry started this turn, if nothing of this function awaits it. */
-  floatingCall: { id: string; ends: PromiseNode[] } | undefined;
   /** Why the code must be replayed before it continues. */
   readonly replayReasons = new Set<string>();
   /** Each throws if the code has returned without finishing something. */
   readonly returnChecks: (() => void)[] = [];
 
-  private readonly signals = new Signals({
-    fetch: (name, spec, receiver) => this.add(name, spec, receiver),
-    cancel: (call) => this.cancel(call),
-    hasEnded: () => this.ending !== undefined,
-    lookAhead: (call) => {
-      const isKnown = call.isRecorded || (call.id !== "" && !this.calls.unsent.has(call));
-      return this.signalEntries.get(call.id) ?? (isKnown && this.isCurrent ? undefined : "unknown");
-    },
-    fail: (error) => this.fail(error),
-    warn: (message) => this.warn(message),
-  });
-  private readonly timedOut = new TimedOutCalls({
-    cancel: (call) => this.cancel(call),
-    repeat: (call, receiver) => this.repeat(call, call.spec, receiver),
-    warn: (message) => this.warn(message),
-  });
+  private readonly unfinished = new UnfinishedBranches(this);
+  /** They precede the next entry or timer. */
+  private readonly events: Event[] = [];
   /** The undelivered entries by position. */
   private readonly entries = new Map<number, JournalEntry>();
-  /** Those that have a signal, by call. */
-  private readonly signalEntries = new Map<string, JournalEntry>();
   /** The calls whose undelivered entries say that the code has cancelled them. */
   private readonly cancellations = new Set<string>();
   private readonly markers = new Map<string, boolean>();
-  private readonly warned = new WeakSet<Call>();
   private readonly discardListeners: (() => void)[] = [];
-  /** The calls since the last `review`. */
-  private fresh: { name: string; spec: CallSpec; receiver: Receiver; isDropped?: true }[] = [];
-  /** The receivers of the calls that will never be sent. */
-  private dropped: Receiver[] = [];
+  /** The results of the calls that will never be sent. */
+  private readonly dropped: Result[] = [];
   /** In a cleanup step, its own open calls. */
-  private ownOpen: [string, Description][] = [];
-  private runner: Runner | undefined;
+  private readonly ownOpen: [string, Description][] = [];
   private readonly taskSignal = new TaskSignal();
+  private beginning: Beginning | undefined;
+  private runner: Runner | undefined;
   private amend: ((spec: CallSpec) => CallSpec) | undefined;
   private deliveredBytes = 0;
   /** The length of the journal when the attempt began, and at the last suspension. */
   private backlog = 0;
   private suspendedAt = 0;
   private isRepeating = false;
-  private isEndingReviewed = false;
-  private unwoundCalls = 0;
+  private isTurnOrdered = true;
+  /** The number of calls that were rejected at once since the last turn began. */
+  private rejections = 0;
   private state: "new" | "running" | "suspended" | "discarded" | "unwound" = "new";
 
   constructor(
@@ -149,7 +148,8 @@ export class Execution implements Scope {
   ) {
     this.calls = new Calls(this, new CallIds(step), true);
     this.timers = new Timers(this, step);
-    followTimeoutSignals();
+    unrecorded(this);
+    replaceGlobals();
     watchModelRequests();
   }
 
@@ -182,8 +182,7 @@ export class Execution implements Scope {
   /** Whether an earlier attempt may have seen more than this one has so far. */
   get isCatchingUp(): boolean {
     const end = this.cleanup?.hasBegun === false ? this.cleanup.terms.at : this.backlog;
-    if (this.position < end || this.timers.isBehind) return true;
-    return this.position === end && this.expected.size > 0;
+    return this.position < end || (this.position === end && this.expected.size > 0);
   }
 
   /** Whether the journal shows that an earlier attempt got beyond this point. */
@@ -196,16 +195,10 @@ export class Execution implements Scope {
     return this.cleanup?.hasBegun === false;
   }
 
-  /** Whether a timer that is due may fire at once. */
+  /** Whether a timer that is due may fire now. */
   get isLive(): boolean {
-    const isBehind = this.position < this.backlog || this.timers.isBehind || this.isBeforeCleanup;
-    const isHeld = this.holds + this.blockers.length > 0 || this.streams.canAdvance;
-    return this.state === "running" && !isBehind && !isHeld;
-  }
-
-  /** The waits that the server must have answered before the next event. */
-  get blockers(): Call[] {
-    return this.signals.blockers;
+    const isBehind = this.position < this.backlog || this.isBeforeCleanup;
+    return !isBehind && !this.ending && this.signals.blockers.length === 0;
   }
 
   /** Whether unread signals go back to their mailboxes, rather than to a successor. */
@@ -213,13 +206,13 @@ export class Execution implements Scope {
     return this.runtime >= SINCE.signalOffers && !this.signals.isSealed;
   }
 
-  /** The waits whose signals the code has not received, including those of undelivered entries. */
-  get unread(): string[] {
-    return [...this.signals.unread, ...this.signalEntries.keys()];
+  get isInTurn(): boolean {
+    return turnOwner() === this;
   }
 
-  get isInTurn(): boolean {
-    return this.activity.isInTurn;
+  /** Whether every replay runs the code that is running now at the same point. */
+  get isOrdered(): boolean {
+    return this.isInTurn && this.isTurnOrdered;
   }
 
   get isSuspended(): boolean {
@@ -230,24 +223,29 @@ export class Execution implements Scope {
     return this.state === "discarded" || this.state === "unwound";
   }
 
+  /** Whether unfinished work of `hold` keeps all other events back. */
+  get isHeld(): boolean {
+    return this.events.length > 0;
+  }
+
   get hasPendingCalls(): boolean {
     return this.calls.size > 0;
   }
 
-  /** Whether the code is certainly working or waiting outside the journal. */
+  /** Whether the code has not ended and awaits none of its calls. */
   get isComputing(): boolean {
-    return !this.ending && !this.hasPendingCalls;
+    return !this.ending && this.pending.values().every(({ result }) => !result.link.isWanted);
   }
 
-  /** Whether the code waits for a promise that something outside the task would settle. */
+  /** Whether the code waits for something other than its calls and timers. */
   get awaitsCallback(): boolean {
-    if (!this.activity.isWaiting) return false;
-    // Behind a step that is open, such promises are the function's own queue.
-    return !this.isSuspended || this.calls.all.every((call) => call.isWait);
+    const isIdle = this.state === "running" && !this.isInTurn && !this.isHeld;
+    return isIdle && this.isComputing && !this.timers.hasPending;
   }
 
-  clock(): number {
-    return this.runner?.clock() ?? Date.now();
+  /** The time by which native timers are measured. */
+  workerTime(): number {
+    return runOutsideTask(() => this.runner?.clock() ?? 0);
   }
 
   log(line: string): void {
@@ -255,10 +253,11 @@ export class Execution implements Scope {
   }
 
   /** Takes the terms of the journal from the first response, before its entries. */
-  configure({ runtime = 1, cleanup, delivered = 0 }: SyncResponse): void {
+  configure({ runtime = 1, cleanup, delivered = 0, started_at_ms, seed }: SyncResponse): void {
     if (this.state !== "new" || this.received > 0) return;
     this.runtime = runtime;
     this.suspendedAt = delivered;
+    if (seed && typeof started_at_ms === "number") this.beginning = { started_at_ms, seed };
     if (cleanup) {
       this.cleanup = new Cleanup(cleanup, this.task, this.step, this.definition.registry.cleanup);
       this.calls = new Calls(this, new CallIds(cleanup.function), false);
@@ -271,7 +270,7 @@ export class Execution implements Scope {
     const position = this.received++;
     this.entries.set(position, entry);
     if (this.isBeforeCleanup && position >= (this.cleanup?.terms.at ?? 0)) return;
-    if (entry.signal_at_ms !== undefined) this.signalEntries.set(entry.step, entry);
+    this.signals.receive(entry);
     if (Timers.owns(entry.step)) this.timers.receive(entry.step, entry);
     else {
       this.calls.note(entry.step, entry, position);
@@ -281,7 +280,7 @@ export class Execution implements Scope {
 
   /** Notes that the server has an open call. */
   noteOpen(id: string, description: Description): void {
-    if (Timers.owns(id)) this.timers.receive(id);
+    if (Timers.owns(id)) this.timers.receive(id, description);
     else if (this.isBeforeCleanup && id.startsWith(`${this.step}.`)) {
       this.ownOpen.push([id, description]);
     } else if (!this.cleanup?.hasBegun || id.startsWith(`${this.step}.`)) {
@@ -290,13 +289,20 @@ export class Execution implements Scope {
   }
 
   /** Starts or resumes the code, once the journal has been read. */
-  attach(runner: Runner, input: unknown): void {
+  attach(runner: Runner, input: unknown, begin: () => Beginning): void {
     const isNew = this.state === "new";
     this.runner = runner;
     this.backlog = this.received;
     this.state = "running";
     if (!isNew) return;
     this.deliveredBytes = sizeOf(input);
+    if (this.runtime >= SINCE.clock) {
+      const beginning = this.beginning ?? begin();
+      const { started_at_ms, seed } = beginning;
+      if (!this.beginning) this.unstoredBeginning = beginning;
+      this.clock = new TaskClock(started_at_ms, (message) => this.refuse(misuse(message)));
+      this.generator = new Generator(seed);
+    }
     const context = this.taskSignal.context(this.task);
     const main = async () => {
       try {
@@ -307,26 +313,7 @@ export class Execution implements Scope {
         this.end({ error });
       }
     };
-    const start = () => {
-      announceAsync("main");
-      markAsRead(main());
-    };
-    this.turn(() => this.inTask(start));
-  }
-
-  /** Warns once about each approval that would run a call which the code no longer awaits. */
-  warnOfLostApprovals(): void {
-    const { approvals } = this.calls;
-    for (const call of this.runtime >= SINCE.abandonedCalls ? approvals : []) {
-      const { id, spec, receiver, isCancelled } = call;
-      if (isCancelled || !spec.step.approval || receiver.node?.isWanted !== false) continue;
-      if (this.warned.has(call)) continue;
-      this.warned.add(call);
-      this.warn(
-        `${id} has lost a race, but still runs if it is approved. To withdraw it, pass a ` +
-          "`signal` and abort it, such as { signal: AbortSignal.timeout(ms) }",
-      );
-    }
+    this.enqueue(() => this.inTask(main));
   }
 
   suspend(suspension: Runner): void {
@@ -335,18 +322,47 @@ export class Execution implements Scope {
     this.runner = suspension;
   }
 
-  /** Runs an event of the code. `cause` identifies the branches that continue from it. */
-  turn(event: () => void, cause = ""): void {
-    const isRepeated =
-      this.position <= this.suspendedAt && this.suspendedAt > (this.cleanup?.terms.at ?? 0);
-    const isOvertaken = this.position <= this.backlog && this.expected.size > 0;
-    this.isRepeating = isRepeated || isOvertaken || this.isBeforeCleanup;
-    this.activity.beginTurn(() => {
-      this.floatingCall = undefined;
-      this.followRaces();
-    });
-    startBranch(cause, event);
-    this.onResumed();
+  /** Adds an event, which gets a turn of its own before any further entry or timer. */
+  enqueue(run: () => void, isOrdered = true): void {
+    this.events.push({ run, isOrdered });
+  }
+
+  enqueueFirst(run: () => void): void {
+    this.events.unshift({ run, isOrdered: true });
+  }
+
+  /** Runs the next event. Returns `undefined` if none is ready. */
+  takeTurn(): Promise<void> | undefined {
+    const { run, isOrdered = true } = this.events[0] ?? {};
+    if (!run) return undefined;
+    const begin = () => {
+      this.events.shift();
+      if (this.isDiscarded) return;
+      const isRepeated =
+        this.position <= this.suspendedAt && this.suspendedAt > (this.cleanup?.terms.at ?? 0);
+      const isOvertaken = this.position <= this.backlog && this.expected.size > 0;
+      this.isRepeating = isRepeated || isOvertaken || this.isBeforeCleanup;
+      this.isTurnOrdered = isOrdered;
+      this.turns++;
+      this.cause = undefined;
+      this.rejections = 0;
+      try {
+        this.data.beforeTurn();
+        run();
+      } catch (error) {
+        this.onStrayError(error);
+      }
+    };
+    return runTurn(this, begin, () => this.data.afterTurn());
+  }
+
+  /** Acts on what the code has done in its last turn. Returns false if no event follows from it. */
+  review(): boolean {
+    const hasReturned = this.ending && "output" in this.ending && !this.cleanup;
+    const event =
+      this.races.review() ?? (hasReturned ? this.unfinished.review() : this.signals.next());
+    if (event) this.enqueue(event);
+    return event !== undefined;
   }
 
   end(ending: Ending): void {
@@ -369,6 +385,18 @@ export class Execution implements Scope {
     this.onAction();
   }
 
+  /** Like `fail`, for an error that is also thrown. The code cannot continue by catching it. */
+  refuse(error: Error): Error {
+    this.fail(error);
+    return error;
+  }
+
+  /** Leaves the function to the builds that can replay a recorded call. */
+  reportMismatch(id: string, reason?: Error): void {
+    this.mismatch ??= { id, reason };
+    this.onProgress();
+  }
+
   onStrayError(error: unknown, isRejection = false): void {
     // The code has no use for a branch that it has cancelled.
     if (isRejection && error instanceof CallCancelled) return;
@@ -388,38 +416,31 @@ export class Execution implements Scope {
   /** Abandons the code. Its promises do not settle, so no `catch` or `finally` block runs. */
   discard(): void {
     if (this.isDiscarded) return;
+    this.timers.abandon(this.ending !== undefined);
     if (!this.isSuspended) this.runner = undefined;
     this.state = "discarded";
     executions.delete(this);
-    this.activity.close();
-    this.timers.abandon(this.ending !== undefined);
-    if (this.hasPendingCalls || this.timers.isAwaited || this.dropped.length > 0) retain(this);
+    const waitsForTimer = !this.ending && this.timers.hasPending;
+    if (this.hasPendingCalls || waitsForTimer || this.dropped.length > 0) retain(this);
     for (const listener of this.discardListeners.splice(0)) runOutsideTask(listener);
   }
 
   /** Rejects the calls of discarded code, so that it releases what other functions wait for. */
   unwind(): void {
     this.state = "unwound";
-    this.turn(() => this.rejectAll(abandonment()));
-    afterMicrotasks(() => this.turn(() => this.timers.expire()));
+    setImmediate(this.rejectAll(abandonment()));
   }
 
   call(prefix: string, given: CallSpec): Promise<unknown> {
-    const spec = this.amend?.(given) ?? given;
+    const spec = inBranch(this.amend?.(given) ?? given, activeTask()?.withdrawal);
     const result = this.newResult(spec.read);
     const name = prefix + spec.name;
     if (spec.kind !== "value")
       this.masker.add("args", spec.args, spec.sensitive ?? spec.step.sensitive);
     if (spec.target.startsWith("model:")) this.modelCalls++;
-    if (this.runtime >= SINCE.abandonedCalls) observeCallers();
     if (this.runtime >= SINCE.signalOffers && spec.step.uses === "signal" && !spec.id) {
-      this.streams.noteSignal(name, result.node);
       this.signals.wait(name, spec, result);
-    } else {
-      const earlier = currentOrigin()?.onCall(spec, result.promise);
-      if (earlier) result.resolve(earlier);
-      else this.add(name, spec, result);
-    }
+    } else this.add(name, spec, result);
     return result.promise;
   }
 
@@ -460,7 +481,7 @@ export class Execution implements Scope {
 
   /** Runs work outside the task. No entry or timer reaches the code until it has finished. */
   hold<T>(work: () => T | PromiseLike<T>): Promise<T> {
-    const result = this.newResult(undefined);
+    const result = this.newResult();
     this.await(
       runOutsideTask(async () => work()),
       result,
@@ -468,54 +489,46 @@ export class Execution implements Scope {
     return result.promise as Promise<T>;
   }
 
-  /** Passes `nextEntry` to its call, if the code has made it. */
+  newResult(read?: CallSpec["read"]): Result {
+    return new Result(read, (value, result) => this.await(value, result));
+  }
+
+  /** Passes `nextEntry` to its call or timer, if the code has one. */
   deliver(entry: JournalEntry): void {
     const call = this.pending.get(entry.step);
-    if (call) this.timers.moveTo(entry.step);
     this.entries.delete(this.position++);
-    this.signalEntries.delete(entry.step);
+    this.signals.onDelivered(entry);
     this.cancellations.delete(entry.step);
     this.calls.recorded.delete(entry.step);
+    if (Timers.owns(entry.step)) this.timers.deliver(entry);
     if (!call) return;
     this.deliveredBytes += sizeOf(entry.output);
-    const { fields, step, sensitive = step.sensitive } = call.spec;
+    const { fields, step, kind, sensitive = step.sensitive } = call.spec;
     if (fields?.kind !== "publish") this.masker.add("result", entry.output, sensitive);
-    const { node } = call.receiver;
-    const isFloating = this.runtime >= SINCE.abandonedCalls && node?.isFloating;
-    const isDropped = entry.status === "cancelled" && !call.isCancelled;
-    if (isDropped && this.isForgotten(call)) this.fail(notAwaited([call.id]));
-    if (isDropped && this.ending && call.isWait) {
-      // The return itself has cancelled this wait, which must not run its `catch` blocks.
-      this.calls.remove(call);
-      this.dropped.push(call.receiver);
-      return;
+    const isReceived = kind === "value" || call.isUnwinding || step.uses === "signal";
+    if (this.ending && (!isReceived || (entry.status === "cancelled" && !call.isCancelled))) {
+      // Returning has ended this branch, and must not run its `catch` blocks.
+      call.settle = () => this.dropped.push(call.result);
     }
-    this.floatingCall = isFloating ? { id: call.id, ends: node.ends } : undefined;
-    this.streams.beforeResult(call);
-    this.turn(() => this.calls.settle(call, entry), call.id);
+    this.enqueue(() => {
+      this.moveTo(entry);
+      const hasFired = step.uses === "timer" && entry.status !== "cancelled";
+      if (hasFired) this.calls.losers.noteTimer(this.turns);
+      this.calls.settle(call, entry);
+    });
   }
 
-  /** Passes `nextEntry` to a native timer. Returns false if the code may still set that timer. */
-  deliverToTimer(entry: JournalEntry, isFinal: boolean): boolean {
-    return this.timers.deliver(entry, isFinal, () => this.entries.delete(this.position++));
-  }
-
-  /** Acts on the races that the code has decided or entered. Returns false if nothing changes. */
-  followRaces(): boolean {
-    if (this.state !== "running" || this.holds > 0) return false;
-    const change = this.timedOut.next() ?? this.signals.next();
-    if (change) this.turn(change);
-    return change !== undefined;
-  }
-
-  fire(timer: () => void): void {
-    this.timedOut.beforeTimer(this.calls.approvals);
-    this.turn(timer);
+  /** Notes the entry that starts this turn. */
+  moveTo({ step, at_ms }: JournalEntry): void {
+    this.cause = step;
+    this.timers.moveTo(step);
+    this.clock?.advanceTo(at_ms ?? 0);
+    this.generator?.moveTo(step, at_ms);
   }
 
   /** Settles a call that the server will not receive. */
-  refuse(call: Call, message: string): void {
-    this.turn(() => this.calls.settle(call, { step: call.id, status: "failed", message }));
+  settleAsFailed(call: Call, message: string): void {
+    this.enqueue(() => this.calls.settle(call, { step: call.id, status: "failed", message }));
   }
 
   /** Cancels the code, at the end of the function's own journal. */
@@ -528,43 +541,44 @@ export class Execution implements Scope {
     this.calls = new Calls(this, new CallIds("main", `${this.step}.`), false);
     for (const [position, entry] of this.entries) this.calls.note(entry.step, entry, position);
     for (const [id, description] of this.ownOpen) this.calls.note(id, description);
-    this.turn(() => {
+    this.enqueue(() => {
       for (const call of carried) this.repeat(call, { ...call.spec, signal: undefined });
-      this.rejectAll(cleanup.error, old);
+      cleanup.expireTimers = this.rejectAll(cleanup.error, old);
       this.abort(cleanup.error);
     });
   }
 
-  /** Checks where the results of new calls would go. Call it when the code is idle. */
-  review(): void {
-    const lost: string[] = [];
-    for (const { name, spec, receiver, isDropped } of this.fresh.splice(0)) {
-      receiver.node?.isNear(({ kind, activity }) => {
-        const isForeign = kind === "manual" && activity !== undefined && activity !== this.activity;
-        if (isForeign) refuseMixedContext(name, this, activity.execution);
-        return isForeign;
-      });
-      if (!isDropped || !this.isForgotten({ spec, receiver })) continue;
-      if (this.isDiscarded) receiver.reject(notAwaited([name]));
-      else lost.push(name);
-    }
-    if (this.ending && "output" in this.ending && !this.isEndingReviewed && !this.cleanup) {
-      this.isEndingReviewed = true;
-      checkDoubtfulHandovers(this);
-      lost.unshift(...this.reviewEnding());
-    }
-    if (lost.length > 0) this.fail(notAwaited(lost));
+  /** Makes a call. Returns `undefined` if the code can make no more. `settle` takes its entry. */
+  add(name: string, given: CallSpec, result: Result, settle?: Call["settle"]): Call | undefined {
+    const { cleanup } = this;
+    // The signal of the task itself is aborted in a cleanup.
+    const isCleaning = cleanup?.hasBegun && !this.isDiscarded;
+    const spec = isCleaning && given.signal?.aborted ? { ...given, signal: undefined } : given;
+    const rejection = this.state === "unwound" ? abandonment() : this.unfinished.cancellation;
+    let call: Call | undefined;
+    if (rejection || spec.signal?.aborted) this.rejections++;
+    if (this.rejections > REJECTIONS_MAX) this.dropped.push(result);
+    else if (rejection) result.reject(rejection);
+    else if (isCleaning && !cleanup.allows(spec)) {
+      cleanup.refuse(name);
+      if (!cleanup.isAbandoned) result.reject(cleanup.error);
+    } else if (this.isDiscarded || (this.ending && !this.mayFollowEnding(name, spec))) {
+      this.drop(name, spec, result);
+    } else call = this.calls.add(name, spec, result, settle);
+    this.onAction();
+    return call;
   }
 
-  /** Whether the code has returned, and neither awaited a call nor cancelled it. */
-  isForgotten({ spec, receiver }: Pick<Call, "spec" | "receiver">): boolean {
-    const { node } = receiver;
-    const isWork = spec.kind !== "value" && spec.step.uses !== "timer" && !spec.signal?.aborted;
-    const hasReturned = this.ending && "output" in this.ending && !this.cleanup;
-    if (!isWork || !hasReturned || this.runtime < SINCE.abandonedCalls || !node) return false;
-    if (this.streams.overtaken.has(receiver) && node.isFloating) return true;
-    // A pool of callbacks settles its promises by hand, so the graph does not show their readers.
-    return node.readers.length === 0 || (node.isFloating && !this.activity.hasOpenPromises);
+  /** Makes a call again, in the context of its caller. */
+  repeat(call: Call, spec = call.spec): void {
+    const add = () => this.add(call.name, spec, call.result);
+    if (call.context) call.context.runInAsyncScope(add);
+    else add();
+  }
+
+  cancel(call: Call): void {
+    if (!this.isDiscarded) this.calls.cancel(call);
+    this.onAction();
   }
 
   onNumbered(call: Call): boolean {
@@ -575,42 +589,37 @@ export class Execution implements Scope {
 
   /** Notes that the code has made or cancelled a call, set a timer or ended. */
   onAction(): void {
+    const owner = turnOwner();
     this.actions++;
+    if (owner === this || this.state === "unwound") return;
+    if (owner) sharing.add(owner.definition).add(this.definition);
     if (this.state === "running") this.runner?.onActivity?.();
-    else if (!this.isInTurn && !this.timers.isFiring) this.runner?.onStirred?.(this.isDiscarded);
+    else if (!this.timers.hasFiredUnrecorded) this.runner?.onStirred?.(this.isDiscarded);
   }
 
-  onResumed(): void {
-    this.resumptions++;
-    if (this.state === "running") this.runner?.onActivity?.();
+  onProgress(): void {
+    if (this.state === "running" && !this.isInTurn) this.runner?.onActivity?.();
   }
 
-  onTimerHeld(): void {
+  onTimerDue(): void {
     const { runner } = this;
-    this.onResumed();
+    this.onProgress();
     if (!this.isSuspended) return;
     // The function may resume on another worker, and the timer may be a shared library's.
     const release = () => this.runner === runner && this.discard();
     runOutsideTask(() => setTimeout(release, RESUME_MS).unref());
   }
 
-  warn(message: string): void {
-    console.warn(`standfast: ${this.task}: ${this.masker.mask(message)}`);
-    this.log(message);
-  }
-
-  private newResult(read: CallSpec["read"]): Result {
-    return new Result(read, (value, result) => this.await(value, result));
-  }
-
+  /** Events keep the order in which their work began, because that of its end may vary. */
   private await(work: Promise<unknown>, result: Result): void {
-    const { causes } = this.streams;
-    this.holds++;
-    const finish = (settle: () => void) => {
-      this.holds--;
-      this.streams.enter(causes);
-      this.turn(settle);
+    const event: Event = { run: undefined, isOrdered: this.isOrdered };
+    const finish = (run: () => void) => {
+      event.run = run;
+      if (this.isDiscarded) run();
+      else if (this.state === "running") this.runner?.onActivity?.();
     };
+    this.events.push(event);
+    if (!this.isInTurn) this.onAction();
     runOutsideTask(() =>
       work.then(
         (value) => finish(() => result.resolve(value)),
@@ -619,48 +628,19 @@ export class Execution implements Scope {
     );
   }
 
-  private add(name: string, given: CallSpec, receiver: Receiver): Call | undefined {
-    const { cleanup } = this;
-    let spec = given;
-    if (this.state === "unwound") {
-      if (this.unwoundCalls++ < UNWOUND_CALLS_MAX) receiver.reject(abandonment());
-      this.onAction();
-      return undefined;
-    }
-    if (cleanup?.hasBegun && !this.isDiscarded) {
-      if (!cleanup.allows(spec)) {
-        cleanup.refuse(name);
-        if (!cleanup.isAbandoned) receiver.reject(cleanup.error);
-        this.onAction();
-        return undefined;
-      }
-      // The signal of the task itself is aborted by now.
-      if (spec.signal?.aborted) spec = { ...spec, signal: undefined };
-    }
-    const isDropped = this.isDiscarded || (this.ending && !this.calls.isRecorded(name, spec.id));
-    if (this.fresh.push({ name, spec, receiver, ...(isDropped && { isDropped }) }) === 1) {
-      if (this.state !== "running") runOutsideTask(() => setImmediate(() => this.review()));
-    }
-    let call: Call | undefined;
-    if (isDropped) {
-      this.dropped.push(receiver);
-      if (this.isDiscarded) retain(this);
-    } else {
-      const made = this.calls.add(name, spec, receiver);
-      made.onAbort = () => this.cancel(made);
-      if (!made.isCancelled) spec.signal?.addEventListener("abort", made.onAbort);
-      this.streams.noteCall(made);
-      call = made;
-    }
-    this.onAction();
-    return call;
+  /** The losers of `race` may still unwind, and I/O may have delayed a recorded call. */
+  private mayFollowEnding(name: string, spec: CallSpec): boolean {
+    return Boolean(spec.withdrawal?.aborted) || this.calls.isRecorded(name, spec.id);
   }
 
-  /** Makes a call again, in the context of its caller. */
-  private repeat(call: Call, spec: CallSpec, receiver = call.receiver): void {
-    const add = () => this.add(call.name, spec, receiver);
-    if (call.context) call.context.runInAsyncScope(add);
-    else add();
+  private drop(name: string, spec: CallSpec, result: Result): void {
+    const hasReturned = this.ending && "output" in this.ending && !this.cleanup;
+    const isWork = spec.kind !== "value" && spec.step.uses !== "signal" && !spec.signal?.aborted;
+    this.dropped.push(result);
+    if (this.isDiscarded) retain(this);
+    else if (hasReturned && isWork && this.runtime >= SINCE.plainRaces) {
+      this.unfinished.refuse([name]);
+    }
   }
 
   /** Holds a call back until its check returns. A check that throws fails the function. */
@@ -677,39 +657,15 @@ export class Execution implements Scope {
     this.onAction();
   }
 
-  private cancel(call: Call): void {
-    if (!this.isDiscarded) this.calls.cancel(call);
-    this.onAction();
-  }
-
-  private rejectAll(error: unknown, calls = this.calls): void {
+  /** Returns a function that fires the timers which cannot be rejected. */
+  private rejectAll(error: unknown, calls = this.calls): () => number {
     for (const call of calls.all) {
       calls.remove(call);
-      call.receiver.reject(error);
+      call.result.reject(error);
     }
-    for (const receiver of this.dropped.splice(0)) receiver.reject(error);
+    for (const result of this.dropped.splice(0)) result.reject(error);
     this.signals.rejectAll(error);
-    this.streams.rejectAll(error);
-  }
-
-  /** Warns about what the code has left behind. Returns the calls that returning would drop. */
-  private reviewEnding(): string[] {
-    const warn = (message: string) =>
-      console.warn(`standfast: ${this.task}: ${this.definition.name} returned ${message}`);
-    const { unread, isSealed } = this.signals;
-    if (unread.length > 0 && !isSealed) {
-      warn(`without receiving the signal of ${unread.join(", ")}. No wait was left to take it.`);
-    }
-    const open = this.calls.all.filter((call) => !call.isCancelled);
-    const lost = open.filter((call) => waitsForOthers(call.spec) && this.isForgotten(call));
-    const [first, ...others] = open.filter(
-      ({ spec, receiver }) => spec.kind !== "value" && receiver.node?.readers.length === 0,
-    );
-    if (first && lost.length === 0) {
-      const calls = others.length > 0 ? `${first.id} and ${others.length} more` : first.id;
-      warn(`without awaiting ${calls}. Its errors are ignored. Add \`await\`.`);
-    }
-    return lost.map(({ id, name }) => id || name);
+    return this.timers.rejectAll(error);
   }
 
   private inTask(run: () => unknown): void {
@@ -738,16 +694,12 @@ class TaskSignal {
   }
 }
 
-/** Whether returning cancels the call, however soon it would be ready. */
-function waitsForOthers({ step }: CallSpec): boolean {
-  return Boolean(step.approval) || step.uses === "input" || step.join === "all";
-}
-
-function notAwaited(calls: string[]): Permanent {
-  return new Permanent(
-    `the task returned without awaiting ${calls.join(", ")}, which would be dropped; add \`await\`, ` +
-      "and replace forEach(async …) with Promise.all(items.map(…))",
-  );
+/** Lets the loss of a `race` cancel a call, unless its branch needs that call to unwind. */
+function inBranch(spec: CallSpec, withdrawal: AbortSignal | undefined): CallSpec {
+  if (!withdrawal) return spec;
+  if (spec.isCleanup || spec.kind === "value") return { ...spec, withdrawal };
+  const signal = spec.signal ? AbortSignal.any([spec.signal, withdrawal]) : withdrawal;
+  return { ...spec, withdrawal, signal };
 }
 
 function abandonment(): AttemptEnded {

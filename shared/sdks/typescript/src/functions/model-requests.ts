@@ -7,8 +7,6 @@ import { subscribe } from "node:diagnostics_channel";
 import { shared } from "../copies.js";
 import { activeTask, misuse } from "./context.js";
 
-const METERS = ["usd", "tokens", "input_tokens", "output_tokens"];
-
 const CLIENTS = [
   {
     userAgent: /\bai-sdk[-/]provider-utils\//,
@@ -31,8 +29,6 @@ interface Request {
   onResponseError?(error: Error): void;
 }
 
-const warned = new WeakSet<object>();
-
 export function watchModelRequests(): void {
   shared("model requests", () =>
     subscribe("undici:request:create", (event) => check((event as { request: Request }).request)),
@@ -44,17 +40,11 @@ function check(request: Request): void {
   if (!execution || request.method !== "POST") return;
   const { headers, path } = request;
   const client = CLIENTS.find((it) => it.userAgent.test(String(headers)) && it.path.test(path));
-  if (!client) return;
-  const message =
+  // A task that has already passed this point continues.
+  if (!client || execution.wasPassed || execution.cleanup) return;
+  const error = misuse(
     "a model was called without being durable, so no budget or approval applies and every " +
-    `replay would ask it again; ${client.advice}, or call it in a step`;
-  const hasBudget = execution.limited.some((meter) => METERS.includes(meter));
-  if (hasBudget && !execution.wasPassed && !execution.cleanup) {
-    const error = misuse(message);
-    execution.fail(error);
-    (request.onResponseError ?? request.onError)?.call(request, error);
-  } else if (!warned.has(execution)) {
-    warned.add(execution);
-    execution.warn(message);
-  }
+      `replay would ask it again; ${client.advice}, or call it in a step`,
+  );
+  (request.onResponseError ?? request.onError)?.call(request, execution.refuse(error));
 }

@@ -4,6 +4,7 @@ import { randomUUID } from "node:crypto";
 import { Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import { checkOptions } from "../options.js";
+import { durationMs } from "../values/duration.js";
 import { answerSchemaOf } from "../values/json-schema.js";
 import { checkSchema, isSchema, type Schema, validate } from "../values/schema.js";
 import type { Sensitive } from "../values/sensitive.js";
@@ -32,14 +33,18 @@ const NEXT_ACTION_BYTES_MAX = 1024;
 
 /** Waits without occupying a worker. */
 export function sleep(duration: Duration, options: Cancellable = {}): Promise<void> {
-  return durable("sleep", () => timer({ for: durationOf(duration) }, options));
+  return durable("sleep", () => {
+    const text = durationOf(duration);
+    return timer({ for: text }, durationMs(text), options);
+  });
 }
 
 /** Waits until a point in time, without occupying a worker. */
 export function sleepUntil(time: Date | string | number, options: Cancellable = {}): Promise<void> {
-  return durable("sleepUntil", () =>
-    timer({ until: new Snapshot(new Date(time), "time") }, options),
-  );
+  return durable("sleepUntil", () => {
+    const until = new Date(time);
+    return timer({ until: new Snapshot(until, "time") }, until.getTime(), options);
+  });
 }
 
 /**
@@ -52,21 +57,11 @@ export function sleepUntil(time: Date | string | number, options: Cancellable = 
  *
  * Racing waits receive signals in the order in which they were sent. A wait that has lost its race,
  * was aborted or has not been awaited yet leaves the signal to the next wait with that name and
- * key. So does a `.then()` whose callback returns a result, unless you await it again. A callback
- * that returns nothing still runs if no other wait takes the signal.
+ * key. So does one whose `.then()` has lost, and its callback runs only if you await it again.
  *
- * An async helper function that has lost its race also continues if no other wait takes the signal.
- * To prevent that, pass its wait an abort `signal`. Otherwise, its result decides:
- *
- * | The helper | The signal |
- * | --- | --- |
- * | Returns nothing, or is awaited again | Is consumed |
- * | Returns a boolean | Also goes to the next call of the same helper |
- * | Returns anything else, or throws | Also goes to the next wait |
- *
- * When the same helper receives a signal again, its durable calls return their earlier results, but
- * its other code runs twice. The task fails if those calls have other arguments, or if you await
- * the first helper after its signal was passed on.
+ * `Promise.race` cannot withdraw a wait inside an async function, so use `race` or `timeout` there.
+ * To lose no signal, the task fails if it starts a wait while it still awaits an earlier one for the
+ * same signal. Waits that start together, or in different scopes, are allowed.
  */
 export function waitForSignal<T = unknown>(
   name: string,
@@ -84,7 +79,8 @@ export function waitForSignal<T = unknown>(
     };
     const args = new Snapshot(key, "key");
     const read = payloadReader(schema, `${name}.payload`);
-    return { name: `signal.${name}`, target: `signal:${name}`, args, step, read, signal };
+    const [target, duration] = [`signal:${name}`, timeoutOf(options)];
+    return { name: `signal.${name}`, target, args, duration, step, read, signal };
   });
 }
 
@@ -117,6 +113,7 @@ export function requestInput(
       name: "input",
       target: "input",
       args: new Snapshot(question, "question"),
+      duration: timeoutOf(options),
       step,
       read: reader(standard, "answer"),
       signal,
@@ -156,19 +153,22 @@ export async function checkpoint(name: string, options: CheckpointOptions = {}):
   await durable("checkpoint", () => ({ ...spec, ...(files.length > 0 && upload), fields }));
 }
 
-/** Returns the current time, and the same time on replay. */
+/**
+ * Returns the current time, and the same time on replay. In a task's own code, `Date` replays too,
+ * but it stands still between results.
+ */
 export async function now(): Promise<Date> {
-  return new Date(await record("now", new Date().toISOString()));
+  return new Date(await record("now", () => new Date().toISOString()));
 }
 
 /** Returns a random number in [0, 1), and the same number on replay. */
 export function random(): Promise<number> {
-  return record("random", Math.random());
+  return record("random", () => Math.random());
 }
 
 /** Returns a random UUID, and the same UUID on replay. */
 export function uuid(): Promise<string> {
-  return record("uuid", randomUUID());
+  return record("uuid", () => randomUUID());
 }
 
 /**
@@ -196,7 +196,8 @@ export function durable<T>(callee: string, spec: () => CallSpec): Promise<T> {
   }
 }
 
-function record<T>(name: string, fresh: T): Promise<T> {
+function record<T>(name: string, read: () => T): Promise<T> {
+  const fresh = runOutsideTask(read);
   return activeTask() ? durable(name, () => value(name, fresh)) : Promise.resolve(fresh);
 }
 
@@ -204,12 +205,13 @@ function value(name: string, args: unknown): CallSpec {
   return { name, target: `value:${name}`, kind: "value", step: { args } };
 }
 
-function timer(fields: object, options: Cancellable): CallSpec {
+function timer(fields: object, duration: number, options: Cancellable): CallSpec {
   checkOptions(options, ["signal"]);
   const read: CallSpec["read"] = (entry) => void outputOf(entry);
   return {
     name: "sleep",
     target: "timer",
+    duration,
     step: { uses: "timer", with: fields },
     read,
     ...options,
@@ -224,6 +226,10 @@ export function reader(schema: Schema | undefined, name: string): NonNullable<Ca
 
 export function waitFields({ timeout, by }: WaitOptions): object {
   return { by, expires: timeout === undefined ? undefined : durationOf(timeout) };
+}
+
+export function timeoutOf({ timeout }: WaitOptions): number | undefined {
+  return timeout === undefined ? undefined : durationMs(durationOf(timeout));
 }
 
 export function durationOf(duration: Duration): string {

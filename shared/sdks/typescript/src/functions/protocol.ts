@@ -62,7 +62,7 @@ export interface CallMessage {
   fingerprint: string;
   kind?: CallKind | TurnKind | "publish" | "callback";
   interruptible?: true;
-  /** Returned with the call's entry. It identifies the branch that made the call. */
+  /** Returned with the call's entry. It finds the call if the order of calls varies. */
   hint?: string;
   covers?: Covers;
   /** The next action of a checkpoint. */
@@ -77,7 +77,13 @@ export interface CallMessage {
   copies?: Copy[];
 }
 
-export interface SyncRequest {
+/** The origin of a function's clock and random values. The server stores it with the first call. */
+export interface Beginning {
+  started_at_ms: number;
+  seed: string;
+}
+
+export interface SyncRequest extends Partial<Beginning> {
   from: number;
   recorded: number;
   runtime: number;
@@ -104,7 +110,7 @@ export interface SyncRequest {
 
 export type ChangedCall = Schemas["ChangedCall"];
 
-export interface SyncResponse {
+export interface SyncResponse extends Partial<Beginning> {
   status: "running" | "suspended" | "ended";
   run: number | string;
   length: number;
@@ -119,6 +125,8 @@ export interface SyncResponse {
   described?: Record<string, Description>;
   /** The length of the journal at the last suspension. */
   delivered?: number;
+  /** From a test kit only: the calls whose delayed fakes it has started in the function's place. */
+  started?: string[];
 }
 
 /** What replay compares of a recorded call. */
@@ -143,6 +151,7 @@ export interface Cleanup {
 export interface Completion {
   position?: number | null;
   output?: unknown;
+  at_ms?: number | undefined;
 }
 
 /** A call that has settled. */
@@ -155,12 +164,14 @@ export interface JournalEntry extends Description {
   error?: Schemas["ErrorDetails"] | undefined;
   by?: string | undefined;
   note?: string | undefined;
+  /** When the call settled, by the server's clock. */
+  at_ms?: number | undefined;
   /** When the server accepted the signal that a wait has received. */
   signal_at_ms?: number | undefined;
 }
 
 /** The recorded history of a function. */
-export interface Journal extends TaskOrigin {
+export interface Journal extends TaskOrigin, Partial<Beginning> {
   function: string;
   /** The ID of the recorded task. */
   task?: string;

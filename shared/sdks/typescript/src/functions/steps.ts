@@ -6,7 +6,7 @@ import { Permanent } from "../errors.js";
 import { callOptions } from "../floor.js";
 import type { Handler, HandlerReference, ResultOf } from "../handler.js";
 import { type CallArguments, STEP_FIELDS } from "../plan.js";
-import { packExact } from "../values/pack.js";
+import { encodePlain, packExact } from "../values/pack.js";
 import { unpack } from "../values/unpack.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
@@ -32,6 +32,9 @@ import { checkOrigin, guardOf, LOCAL_TASK, unguarded } from "./direct-calls.js";
 import type { Execution } from "./execution.js";
 import { BUILT_IN, durable } from "./operations.js";
 import { resultOf, typedReader, underVersionOf } from "./outputs.js";
+import type { Subject } from "./own-data/reach.js";
+import { recordingChanges } from "./own-data/steps.js";
+import { SINCE } from "./versions.js";
 
 /** What a call needs to know of a step's definition. */
 interface Callee {
@@ -61,7 +64,7 @@ export function call<T = unknown>(
     // Another handler may be in another language, and expects nothing but its own fields.
     const isForeign = !(STEP_FIELDS in callee);
     const args = isForeign
-      ? new Snapshot(input, `${name}.input`)
+      ? foreignInput(name, input, execution)
       : encodeInput(name, input, execution.runtime);
     const { editable, interruptible: isInterruptible } = options;
     const control = { isCleanup, isInterruptible, editable, signal };
@@ -100,9 +103,13 @@ export function refuseNested(name: string, options: StepOptions): void {
 }
 
 /**
- * Runs a closure as a step, in this process. Replay skips the closure, so return its result rather
- * than assigning it. What it captures is not stored, so it cannot have an `approval`; use
- * `app.step` for that. If it has an `effect` that may repeat an earlier one, an operator decides.
+ * Runs a closure as a step, in this process. What it captures is not stored, so it cannot have an
+ * `approval`; use `app.step` for that. If it has an `effect` that may repeat an earlier one, an
+ * operator decides.
+ *
+ * A replay skips the closure, and restores its changes to the objects that the task has created. It
+ * cannot assign to the task's variables, or use `this` in an arrow function. It needs Node.js with
+ * its inspector, so Bun, Deno and `--permission` refuse it.
  */
 export function runStep<Output extends Returns<Out>, Out extends OutputOption = undefined>(
   name: string,
@@ -119,13 +126,17 @@ export function runStep<Output extends Returns<Out>, Out extends OutputOption = 
     const { signal, ...options } = rest;
     refuseApproval("a closure", name, options);
     const registry = activeTask()?.execution.definition.registry;
-    const body = stepHandler(contract, (_, attempt) => closure(attempt), registry);
-    if (!registry) return runDirectly({ name, options }, body, {}, "the closure itself");
+    const code: Handler = (_, attempt) => closure(attempt);
+    const handlerOf = (it: Handler) => stepHandler(contract, it, registry);
+    if (!registry) return runDirectly({ name, options }, handlerOf(code), {}, "the closure itself");
     if ("concurrency" in options || "rate" in options) {
       throw new Permanent("runStep: a closure cannot have `concurrency` or `rate`; use app.step()");
     }
-    const spec = { ...inline({ name, options }, body), closure, signal };
-    return stepCall("runStep", () => spec);
+    const subject = { label: `the closure ${name}`, closure };
+    return durable("runStep", () => ({
+      ...inline({ name, options }, subject, code, handlerOf),
+      signal,
+    }));
   } catch (error) {
     return Promise.reject(error);
   }
@@ -133,7 +144,7 @@ export function runStep<Output extends Returns<Out>, Out extends OutputOption = 
 
 /**
  * Calls a method as a step. Like a closure, it runs in its task's process, because only the task's
- * code has the instance. Its arguments are recorded, but the instance is not.
+ * code has the instance. Its arguments are recorded, and so are its changes to that instance.
  */
 export function callMethod(
   callee: Callee,
@@ -146,7 +157,7 @@ export function callMethod(
   const isSingle = values.length === 1;
   const spread = (input: { arguments: unknown[] }) =>
     method.apply(instance, isSingle ? [input] : input.arguments);
-  const body = stepHandler({ name, output: "exact" }, spread, registry);
+  const handlerOf = (it: Handler) => stepHandler({ name, output: "exact" }, it, registry);
   let args: Snapshot;
   try {
     refuseApproval("a method", name, callee.options ?? {});
@@ -154,10 +165,10 @@ export function callMethod(
   } catch (error) {
     return Promise.reject(error);
   }
-  if (!activeTask())
-    return runDirectly(callee, body, args, `object.${method.name}.function.call(object, …)`);
-  return stepCall(name, () => {
-    const spec = inline(callee, body);
+  const test = `object.${method.name}.function.call(object, …)`;
+  if (!activeTask()) return runDirectly(callee, handlerOf(spread), args, test);
+  return durable(name, () => {
+    const spec = inline(callee, { label: `the method ${name}`, self: instance }, spread, handlerOf);
     return { ...spec, args, step: { ...spec.step, args } };
   });
 }
@@ -203,11 +214,36 @@ function namedStep(name: string, guard: string): string {
   return `const step = app.step("${name}", ({ cents }) => …, { ${options} }), then await step({ cents })`;
 }
 
-function inline({ name, options = {} }: Callee, body: Handler): CallSpec {
+/** Released versions let JSON convert such an input, and their fingerprints cover the result. */
+function foreignInput(name: string, input: unknown, { runtime }: Execution): Snapshot {
+  const path = `${name}.input`;
+  return runtime < SINCE.typedResults ? new Snapshot(input, path) : encodePlain(input, path);
+}
+
+function inline(
+  { name, options = {} }: Callee,
+  subject: Subject,
+  code: Handler,
+  handlerOf: (code: Handler) => Handler,
+): CallSpec {
+  const { execution } = requireTask(name);
+  const read = typedReader(execution, resultOf);
+  const run =
+    execution.runtime < SINCE.ownData
+      ? { body: underVersionOf(execution, handlerOf(code)), read }
+      : recordingChanges(execution, subject, code, handlerOf, read);
   const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
   const step = { uses, ...stepFields(options) };
   const { editable, interruptible: isInterruptible } = options;
-  return { name, target: `inline:${name}`, kind: "inline", step, body, isInterruptible, editable };
+  return {
+    name,
+    target: `inline:${name}`,
+    kind: "inline",
+    step,
+    isInterruptible,
+    editable,
+    ...run,
+  };
 }
 
 function stepCall<T>(callee: string, spec: (execution: Execution) => CallSpec): Promise<T> {

@@ -34,7 +34,9 @@ async function parseOnce(
   const isAsync = parsing instanceof Promise;
   const parsed = isAsync ? await execution.hold(() => parsing) : parsing;
   const isFirstRun = execution.received + execution.expected.size === 0;
-  if (execution.isApproved && isFirstRun) checkDefaults(name, schema, input, parsed);
+  if (execution.isApproved && isFirstRun) {
+    runOutsideTask(() => checkDefaults(name, schema, input, parsed));
+  }
   if (!isAsync) return withDefaults(scope, input, parsed);
   return record(scope, "input.parsed", storable(parsed)) ?? withDefaults(scope, input, parsed);
 }

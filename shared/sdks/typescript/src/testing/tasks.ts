@@ -12,7 +12,7 @@ import { fingerprint } from "../functions/identity.js";
 import { checkOptions } from "../options.js";
 import { activeDelegation, delegationOf, headersOf, nest } from "../tenancy.js";
 import type { Schemas } from "../types.js";
-import { hideFakeTimers } from "./fake-timers.js";
+import { refuseFakeImports } from "./fake-timers.js";
 import type { Namespace } from "./namespace.js";
 import { Run } from "./run.js";
 import {
@@ -177,7 +177,7 @@ async function execute(subject: Subject, input: unknown, world: World, running: 
     const plan = functionPlan(definitionOf(subject), input, {});
     return (await sender.post<Schemas["Submitted"]>(["tasks"], { plan })).id;
   };
-  const showFakeTimers = hideFakeTimers();
+  refuseFakeImports();
   try {
     await namespace.open(world.startedAt);
     await turn?.prepare(namespace);
@@ -185,7 +185,6 @@ async function execute(subject: Subject, input: unknown, world: World, running: 
     const result = await running.finish(await (turn?.start(input, timeline) ?? submit()));
     return { ...result, ...(await turn?.outcome()) };
   } finally {
-    showFakeTimers();
     timeline.close();
     namespace.close();
     await running.worker.close();

@@ -1,7 +1,7 @@
 // The time of a test run. It skips ahead while no code runs, and otherwise passes at real speed.
 
 import { performance } from "node:perf_hooks";
-import { setImmediate } from "node:timers";
+import { nextIteration } from "../real-timers.js";
 import { type Clock, SYSTEM_CLOCK } from "../worker/clock.js";
 
 /** Code that ends sooner runs alone and takes no time, so that runs are repeatable. */
@@ -115,7 +115,7 @@ export class Timeline {
   /** Waits until all code is idle or slow. */
   async rest(): Promise<void> {
     for (;;) {
-      await new Promise((resolve) => setImmediate(resolve));
+      await nextIteration();
       if (this.failure) throw this.failure.error;
       const ms = this.isBusy ? this.msUntil(SLOW_MS) : 0;
       if (this.requests === 0 && ms <= 0) return;

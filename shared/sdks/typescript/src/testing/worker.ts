@@ -3,6 +3,7 @@
 import { copy, type Snapshot } from "../codec.js";
 import { stepHandler } from "../functions/bodies.js";
 import { type Registry, stepDefaults, taskDefaults } from "../functions/definitions.js";
+import { digest } from "../functions/identity.js";
 import type { CallMessage, Completion, SyncRequest, SyncResponse } from "../functions/protocol.js";
 import { WRITER_MARK } from "../functions/recorded.js";
 import type { Handler } from "../handler.js";
@@ -55,6 +56,7 @@ export class TestWorker extends Pool {
       CONCURRENCY,
     );
     this.now = () => timeline.now;
+    this.begin = (claim) => ({ started_at_ms: timeline.now, seed: digest(keyOf(claim), 32) });
     for (const name of Object.keys(scenario.fakes ?? {})) this.addUndefined(name);
     for (const [name, task] of registry.tasks) this.functions.definitions.set(name, task);
     for (const [name, step] of registry.steps) {
@@ -225,12 +227,14 @@ export class TestWorker extends Pool {
       const isAnswered = added.length > 0 && (await this.script.react());
       if (request.cancel || request.close) await this.deliverCancellations();
       // The function is not told of its delayed fakes, so that it can suspend while they run.
-      const again = { ...request, calls: [], start: starting.filter(isDelayed) };
+      const { started_at_ms: _, seed: __, ...rest } = request;
+      const again = { ...rest, calls: [], start: starting.filter(isDelayed) };
       const second = isAnswered || again.start.length > 0 ? await this.send(attempt, again) : null;
       for (const claim of second?.claims ?? []) {
         void this.startCall(claim, this.handlers.get(claim.handler), 0, attempt.call.masker);
       }
-      const response = { ...(second ?? first), claims: first.claims ?? [] };
+      const started = second?.claims?.map(({ step }) => step) ?? [];
+      const response = { ...(second ?? first), claims: first.claims ?? [], started };
       // The calls that were claimed must run, so the crash then comes with the next request.
       const mayCrash = response.status === "running" && response.claims.length === 0;
       if (!mayCrash || !crashesAfter(calls.boundaries)) return response;

@@ -1,4 +1,4 @@
-// Keeps credentials out of stored response headers, and out of the recorded changes of tools.
+// Keeps credentials out of stored response headers.
 
 /** Matches the last words of a name, so `passwordLength` and `tokenCount` are ordinary data. */
 const NAME = new RegExp(

@@ -53,7 +53,9 @@ export function packBuiltIn(value: unknown, name: string): Snapshot {
 export function encodePlain(value: unknown, name: string): Snapshot {
   return new Snapshot(value, name, (item) => {
     const type = typeOf(item);
-    if (!type || type === "undefined" || type === "-0") return item;
+    // JSON has integers of 64 bits.
+    if (!type || type === "undefined" || type === "-0" || type === "bigint") return item;
+    if (types.isPromise(item)) return item; // The encoder has better advice.
     throw new Error(`expected plain JSON, found a value of type ${type}; convert it first`);
   });
 }

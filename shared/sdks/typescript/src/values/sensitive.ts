@@ -1,7 +1,5 @@
 // The option `sensitive`.
 
-import { elementOf, sourceOf } from "../functions/source.js";
-
 /**
  * Masks values in the console, CLI, logs and events: `true` for all, or the names of fields at any
  * depth of `T`. `"args"` stands for the whole input, and `"result"` for the whole result.
@@ -77,11 +75,16 @@ export function checkSensitive(
   fields: string[] = [],
 ): void {
   for (const name of sensitiveNames(option)) {
-    if ([...PARTS, ...fields].includes(name)) continue;
-    if (!sourceOf(body).parameters.some((it) => elementOf(it).target.join("") === name)) continue;
+    if ([...PARTS, ...fields].includes(name) || !leadingParameters(body).includes(name)) continue;
     throw new TypeError(
       `sensitive: "${name}" is a parameter, but only fields have names; use "args" for the whole ` +
         "input, or rename the parameter if you mean a field",
     );
   }
+}
+
+/** Returns the names of a function's parameters, up to its first pattern or default. */
+function leadingParameters(body: (...args: never) => unknown): string[] {
+  const head = /^(?:async\s+)?([\w$]+)\s*=>|^[^(]*\(([\w$,\s]*)/.exec(String(body));
+  return (head?.[1] ?? head?.[2] ?? "").split(",").map((it) => it.trim());
 }

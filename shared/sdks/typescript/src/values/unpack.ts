@@ -55,7 +55,7 @@ export function isPacked(value: unknown): value is Fields & { $types: TypeTags }
   return tags.length > 0 && tags.every(([pointer, tag]) => /^(\/|$)/.test(pointer) && isTag(tag));
 }
 
-/** Whether a value is a tool's result together with what its replay needs. */
+/** Whether a value is a step's result together with what its replay needs. */
 export function isAnnotated(value: unknown): value is { $value: unknown; $typescript: Fields } {
   return isRecord(value) && isRecord(value.$typescript) && "$value" in value;
 }
@@ -101,7 +101,7 @@ function containsPacked(json: unknown): boolean {
 
 function restore(json: unknown, tags: TypeTags, pointer: string, path: string): unknown {
   // A tool's result is never packed, so a `$types` field in it is the tool's own data.
-  if (isAnnotated(json)) return json.$value;
+  if (isAnnotated(json)) return json.$typescript.typed ? unpack(json.$value, path) : json.$value;
   if (isPacked(json)) {
     const { $types, ...fields } = json;
     return restore("$value" in fields ? fields.$value : fields, $types, "", path);

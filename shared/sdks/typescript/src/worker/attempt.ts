@@ -4,6 +4,7 @@ import { Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import { expandStep, type Step } from "../plan.js";
 import type { Schemas } from "../types.js";
+import { encodePlain } from "../values/pack.js";
 import { CHUNK_BYTES_MAX } from "./chunk-writer.js";
 import { type Cost, Costs, type Headroom, less } from "./costs.js";
 import { diagnostic } from "./diagnostics.js";
@@ -265,7 +266,7 @@ export class Attempt {
 
   /** Sets the task's result if the attempt succeeds. A plan's `output` takes precedence. */
   setResult(value: unknown): void {
-    this.backend.additions.result = new Snapshot(value, "result");
+    this.backend.additions.result = encodePlain(value, "result");
   }
 
   /**

@@ -4,7 +4,6 @@ import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { framesBelow } from "../functions/frames.js";
 
 const VARIABLE = "STANDFAST_BUILD";
 const DIGEST_CHARS = 12;
@@ -34,7 +33,7 @@ export class Sources {
   /** Adds a function, and the file that has passed it to `callee`. */
   add(code: unknown, callee: (...args: never) => unknown): void {
     this.functions.push(code);
-    const file = framesBelow(callee, 1)[0]?.getFileName();
+    const file = fileOfCaller(callee);
     if (file) this.files.add(file.startsWith("file:") ? fileURLToPath(file) : file);
   }
 
@@ -61,6 +60,18 @@ export class Sources {
       }
     }
     return sha256([...digests].sort().join()).slice(0, DIGEST_CHARS);
+  }
+}
+
+function fileOfCaller(callee: (...args: never) => unknown): string | null | undefined {
+  const { prepareStackTrace } = Error;
+  const holder: { stack?: string | null } = {};
+  Error.prepareStackTrace = (_, frames) => frames[0]?.getFileName();
+  try {
+    Error.captureStackTrace(holder, callee);
+    return holder.stack;
+  } finally {
+    Error.prepareStackTrace = prepareStackTrace;
   }
 }
 

@@ -1,7 +1,7 @@
 // The time by which an attempt's deadlines are measured.
 
 import { performance } from "node:perf_hooks";
-import { clearTimeout, setTimeout } from "node:timers";
+import { clearTimeout, setTimeout } from "../real-timers.js";
 import { TIMER_MS_MAX } from "../transport/retry.js";
 
 /** A monotonic clock in milliseconds. */

@@ -1,6 +1,5 @@
 // Runs the attempts of durable functions on a worker.
 
-import { clearInterval, setInterval } from "node:timers";
 import { AttemptEnded, Permanent } from "../errors.js";
 import { type CacheLimits, ExecutionCache } from "../functions/cache.js";
 import { executions } from "../functions/context.js";
@@ -13,6 +12,7 @@ import {
   type SyncResponse,
 } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
+import { clearInterval, setInterval } from "../real-timers.js";
 import { RESPONSE_MS } from "../transport/http.js";
 import { backoffMs, pause } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
@@ -97,6 +97,7 @@ class WorkerHost implements FunctionHost {
   readonly claim: Schemas["Claim"];
   readonly signal: FunctionHost["signal"];
   readonly clock: () => number;
+  readonly begin: FunctionHost["begin"];
   private requestedAt = 0;
 
   constructor(
@@ -107,6 +108,7 @@ class WorkerHost implements FunctionHost {
     this.claim = attempt.claim;
     this.signal = attempt.call.cancellation;
     this.clock = pool.now;
+    this.begin = pool.begin?.bind(undefined, attempt.claim);
   }
 
   get isDraining(): boolean {

@@ -1,6 +1,6 @@
 // Converts a handler's return value or exception to an outcome.
 
-import { decode, encode, Snapshot } from "../codec.js";
+import { decode, encode, type Snapshot } from "../codec.js";
 import { shared } from "../copies.js";
 import {
   AttemptEnded,
@@ -13,6 +13,7 @@ import {
 import type { Schemas } from "../types.js";
 import { classOfThrown, failureOf } from "../values/error-classes.js";
 import { errorData } from "../values/error-data.js";
+import { encodePlain } from "../values/pack.js";
 import { describe, diagnostic, MESSAGE_BYTES_MAX } from "./diagnostics.js";
 
 /** Types that add nothing to a failure's message. */
@@ -34,6 +35,15 @@ const maybeSent = shared("maybeSent", () => new WeakSet<object>());
 /** Notes that a refusal concerns only a part of a step, which may have sent its effect before. */
 export function markMaybeSent(error: object): void {
   maybeSent.add(error);
+}
+
+const changes = shared("failureChanges", () => new WeakMap<object, string>());
+
+/** Stores a step's compressed changes to its task's data with the error that it has thrown. */
+export function attachChanges(thrown: unknown, text: string): object {
+  const error = typeof thrown === "object" && thrown !== null ? thrown : new Error(String(thrown));
+  changes.set(failureOf(error), text);
+  return error;
 }
 
 const responses = shared("responses", () => new WeakMap<object, () => unknown>());
@@ -67,7 +77,7 @@ export function failed(kind: Schemas["FailureClass"], message: string): Failure 
 /** Returns the outcome of a handler that returned a value. */
 export function returned(value: unknown): Outcome {
   try {
-    return { status: "succeeded", output: new Snapshot(value, "output") };
+    return { status: "succeeded", output: encodePlain(value, "output") };
   } catch (error) {
     return thrown(error);
   }
@@ -98,10 +108,15 @@ export function thrown(given: unknown): Failure {
 }
 
 function dataOf(value: unknown): Record<string, never> | undefined {
-  const $class = classOfThrown(value);
-  const fields = errorData(value, $class ? Buffer.byteLength(encode($class, "error")) : 0);
+  const [$class, $typescript] = [classOfThrown(value), changes.get(value as object)];
+  changes.delete(value as object); // Code may throw the same object again.
+  const own = ($class || $typescript) && {
+    ...($class && { $class }),
+    ...($typescript && { $typescript }),
+  };
+  const fields = errorData(value, own ? Buffer.byteLength(encode(own, "error")) : 0);
   const data = fields && (decode(fields.json) as object);
-  return ($class ? { ...data, $class } : data) as Record<string, never> | undefined;
+  return (own ? { ...data, ...own } : data) as Record<string, never> | undefined;
 }
 
 function asNotSent(value: unknown): NotSent | undefined {

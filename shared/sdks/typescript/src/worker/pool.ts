@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import type { CacheLimits } from "../functions/cache.js";
-import type { Completion } from "../functions/protocol.js";
+import type { Beginning, Completion } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { withoutSpan } from "../tracing.js";
 import { TransientMap, TransientSet } from "../transient.js";
@@ -33,6 +33,8 @@ export class Pool implements AttemptHost {
   readonly concurrencyMax: number;
   /** The time by which the native timers of functions are measured. */
   now = SYSTEM_CLOCK.now;
+  /** A test kit replaces the real time and the random seed with which a function begins. */
+  begin: ((claim: Schemas["Claim"]) => Beginning) | undefined;
   /** The attempts that are running or not yet reported. */
   readonly attempts = new TransientSet<RunningAttempt>();
   /** The same attempts by key. A store failover can lose a claim and then issue it again. */

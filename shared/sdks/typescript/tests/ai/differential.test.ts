@@ -24,9 +24,6 @@ test("with `interruptions`, only the option `approval` asks an approver", () => 
   expect(comparison("the application's own approval loop").killed.questions).toEqual(["wire-1"]);
 });
 
-test.each([/worker \S+ is serving default/g, /this SDK is bundled/g])(
-  "a worker prints %s once",
-  (line) => {
-    expect(comparison("needsApproval").task.log?.match(line)).toHaveLength(1);
-  },
-);
+test("a worker announces itself once", () => {
+  expect(comparison("needsApproval").task.log?.match(/is serving default/g)).toHaveLength(1);
+});

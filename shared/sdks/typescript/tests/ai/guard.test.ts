@@ -30,15 +30,20 @@ describe.each(MODES)("%s", (mode) => {
     const { run, model, tools, execute, requests } = await setUp();
     const body = () => ask({ model, tools: hasTools ? durableTools(tools) : {} }, mode);
     await expect(run(body)).rejects.toThrow("without being durable");
-    expect([requests.length, execute.mock.calls.length]).toEqual([1, 0]);
+    expect([requests.length, execute.mock.calls.length]).toEqual([0, 0]);
   });
 });
 
-test("an unwrapped tool may call a step", async () => {
+test("a tool that calls a step itself needs `durable: false`", async () => {
   const { app, run, model, execute } = await setUp();
   const step = app.step("pay", execute);
   const tools = { pay: { inputSchema, execute: () => step() } };
-  expect((await run(() => ask({ model: durableModel(model), tools }))).output).toBe("paid");
+  await expect(run(() => ask({ model: durableModel(model), tools }))).rejects.toThrow(
+    "`durable: false`",
+  );
+  const agent = durable({ model, tools }, { tools: { pay: { durable: false } } });
+  expect((await runTask(app.task("declared", () => ask(agent)))).output).toBe("paid");
+  expect(execute).toHaveBeenCalledOnce();
 });
 
 test.each(["called", "returned", "omitted", "caught", "in a step"] as const)(

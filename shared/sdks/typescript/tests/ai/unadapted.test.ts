@@ -1,8 +1,8 @@
-// A program that never imports an adapter still cannot call a model outside its budget.
+// A program that never imports an adapter still cannot call a model in its task's own code.
 
 import { generateText, streamText } from "ai";
 import OpenAI from "openai";
-import { describe, expect, onTestFinished, test, vi } from "vitest";
+import { describe, expect, test } from "vitest";
 import { App, runStep } from "../../src/index.js";
 import { runTask } from "../../src/testing.js";
 import { AgentRig } from "./agent-rig.js";
@@ -25,7 +25,7 @@ describe.each(["generate", "stream", "client"] as const)("%s", (mode) => {
     return { ask: bodies[mode], requests };
   }
 
-  test("under a budget, only a step can send the request", async () => {
+  test("only a step can send the request", async () => {
     const { ask, requests } = await setUp();
     await expect(runTask(new App().task("agent", ask, budget))).rejects.toThrow("being durable");
     const inStep = new App().task("agent", () => runStep("ask", ask), budget);
@@ -33,13 +33,10 @@ describe.each(["generate", "stream", "client"] as const)("%s", (mode) => {
     expect(requests).toHaveLength(1);
   });
 
-  test("a worker stops the task under a budget, and otherwise warns", async () => {
+  test("a worker stops the task, with or without a budget", async () => {
     const { ask, requests } = await setUp();
     await expect(rig.run(ask, budget)).rejects.toThrow("without being durable");
-    const warn = vi.spyOn(console, "warn");
-    onTestFinished(() => warn.mockRestore());
-    expect((await rig.run(ask)).output).toBe("done");
-    expect(warn.mock.calls.join()).toContain("without being durable");
-    expect(requests).toHaveLength(1);
+    await expect(rig.run(ask)).rejects.toThrow("without being durable");
+    expect(requests).toEqual([]);
   });
 });

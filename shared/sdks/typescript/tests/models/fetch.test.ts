@@ -306,19 +306,6 @@ describe("failures", () => {
     expect(requests).toHaveLength(1);
   });
 
-  test.each([true, false])("only a tool without a step gets a warning: %s", async (isPlain) => {
-    const { send } = await clients(hello);
-    const warn = vi.spyOn(console, "warn");
-    onTestFinished(() => warn.mockRestore());
-    const agent = async () => {
-      await send();
-      const content = isPlain ? "Found" : await runStep("find", () => "Found");
-      await send("chat", { messages: [{ role: "tool", content }] });
-    };
-    await runTask(new App().task("agent", agent));
-    expect(warn.mock.calls.join().includes("a tool ran outside a step")).toBe(isPlain);
-  });
-
   test("a Request without a client can be retried", async () => {
     const { settings, requests } = await clients(({ index }) => (index ? {} : { status: 503 }));
     const body = { model: "gpt-4o", input: "Hi" };

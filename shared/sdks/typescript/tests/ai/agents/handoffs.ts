@@ -64,7 +64,7 @@ export const handoffs: Cases = {
     ),
     refused: /needs a step for `effect` and was called inside step/,
   },
-  "parallel tools assign to and read the task's variables": {
+  "parallel tools assign to and read the fields of the task's object": {
     script: rounds(
       [
         ["move", { n: 1 }],
@@ -75,34 +75,34 @@ export const handoffs: Cases = {
     ),
     kills: 6,
     build: (env) => async () => {
-      let [role, total] = [ROLES.sales, 0];
+      const state = { role: ROLES.sales, total: 0 };
       const execute = ({ n }: { n: number }) => {
         env.effect("moved", n);
-        role = ROLES.repairs;
-        total += n;
+        state.role = ROLES.repairs;
+        state.total += n;
       };
-      const tools = { show: { inputSchema, execute: () => total }, move: { inputSchema, execute } };
-      await generateText({ ...settings(env, { tools }), prepareStep: () => role, prompt });
-      return [total, role === ROLES.repairs];
+      const tools = {
+        show: { inputSchema, execute: () => state.total },
+        move: { inputSchema, execute },
+      };
+      await generateText({ ...settings(env, { tools }), prepareStep: () => state.role, prompt });
+      return [state.total, state.role === ROLES.repairs];
     },
   },
-  "a tool chooses and returns agents": {
+  "a tool assigns to a variable": {
     script: calling(["work", { n: 1 }]),
-    build(env) {
-      const outer = new ToolLoopAgent(settings(env));
-      return async () => {
-        const own = new ToolLoopAgent(settings(env));
-        let active = own;
-        const execute = () => {
-          active = outer;
-          return [own, outer];
-        };
-        const toModelOutput = () => ({ type: "text", value: "moved" });
-        const tools = { work: { inputSchema, execute, toModelOutput } };
-        const { steps } = await generateText({ ...settings(env, { tools }), prompt });
-        const [first, second] = steps[0]?.toolResults[0]?.output ?? [];
-        return [active === outer, first === own, second === outer];
-      };
+    refused: /assigned to the variable `role`/,
+    build: (env) => async () => {
+      let role = ROLES.sales;
+      await run(env, () => {
+        role = ROLES.repairs;
+      });
+      return role;
     },
+  },
+  "a tool returns an agent": {
+    script: calling(["work", { n: 1 }]),
+    refused: /the result of the tool work cannot be restored/,
+    build: (env) => async () => (await run(env, () => new ToolLoopAgent(settings(env)))).text,
   },
 };

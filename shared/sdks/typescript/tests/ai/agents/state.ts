@@ -10,15 +10,11 @@ import { inputSchema, prompt, rounds, settings } from "./parts.js";
 
 class Cart {
   price = 100;
-  readonly #coupons: Coupon[] = [];
-
-  get coupons(): Coupon[] {
-    return this.#coupons;
-  }
+  readonly coupons: Coupon[] = [];
 
   discount(amount: number): void {
     this.price -= amount;
-    this.#coupons.push(new Coupon(amount));
+    this.coupons.push(new Coupon(amount));
   }
 }
 
@@ -40,7 +36,7 @@ export const state: Cases = {
           execute: (_, it) => shop(it).bank.emit("charge", shop(it).cart.price),
         }),
       };
-      const agent = settings(env, { tools });
+      const agent = settings(env, { tools }, { classes: [Coupon] });
       return async () => {
         const cart = new Cart();
         const prepareStep = () => ({ system: `The price is ${cart.price}` });

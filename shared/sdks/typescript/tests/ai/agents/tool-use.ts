@@ -28,7 +28,11 @@ function using(toolOf: (env: Env) => object, more: object = {}): Case {
   return {
     script: calling(["work", { n: 1 }]),
     build(env) {
-      const agent = settings(env, { tools: { work: toolOf(env) } });
+      const agent = settings(
+        env,
+        { tools: { work: toolOf(env) } },
+        { classes: [Order, OutOfStock] },
+      );
       return async () =>
         (await generateText({ ...agent, ...more, prompt })).steps.map(({ content }) => content);
     },
@@ -52,6 +56,10 @@ export const toolUse: Cases = {
       lookalike: { $value: 1, $typescript: {} },
     }),
   })),
+  "a result of an unlisted class": {
+    ...using(() => ({ inputSchema, execute: () => [new (class Invoice {})()] })),
+    refused: /output\[0\] contains an instance of Invoice/,
+  },
   "a dynamic tool without a result": using((env) =>
     dynamicTool({ inputSchema, execute: () => env.effect("sent") }),
   ),

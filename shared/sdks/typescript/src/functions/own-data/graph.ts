@@ -1,8 +1,11 @@
 // Stores values as a table of nodes, which keeps their types, cycles and shared references.
 
 import { types } from "node:util";
-import { isCredential } from "../../values/credentials.js";
-import { isRecord } from "../../values/unpack.js";
+import { decode } from "../../codec.js";
+import { codecOf } from "../../values/codecs.js";
+import { packExact } from "../../values/pack.js";
+import { temporalTypeOf } from "../../values/temporal.js";
+import { isRecord, unpack } from "../../values/unpack.js";
 import type { Classes } from "./classes.js";
 import type { Inventory, Path } from "./inventory.js";
 import {
@@ -20,6 +23,8 @@ import {
 /** A shorter string is stored whole rather than as an extension of the old one. */
 const EXTENDED_CHARS_MIN = 64;
 
+const PACKED = "packed";
+
 /** A primitive, or the index of a node. */
 export type Item = null | boolean | number | string | [number];
 
@@ -33,7 +38,7 @@ export interface Node extends StoredEdit {
   type?: string;
   from?: Path;
   class?: string;
-  /** The value of a primitive. */
+  /** The value of a primitive, or the JSON of one that a codec has packed. */
   text?: string;
   /** The length of a typed array. */
   size?: number;
@@ -53,10 +58,7 @@ export interface WriterOptions {
   classes: Classes;
   /** The objects that the reader has too. */
   known?: Inventory;
-  /** Finds further objects that it has, whose contents are not recorded. */
-  outerPathOf?(value: object): Path | undefined;
-  isLive(value: object): boolean;
-  allowsSecrets: boolean;
+  isData(value: object): boolean;
 }
 
 export class GraphWriter {
@@ -69,10 +71,6 @@ export class GraphWriter {
   edit(target: object, { drop, set }: Edit, old?: object): StoredEdit {
     const entries = set.map(([key, value]): [Item, Item] => {
       if (isPrivate(target, key)) throw new Unrecordable(`has the private field ${key}`);
-      const isText = typeof key === "string" && typeof value === "string" && value !== "";
-      if (isText && !this.options.allowsSecrets && isCredential(key)) {
-        throw new Unrecordable(`has the credential \`${key}\`, which must not be stored`);
-      }
       return [this.item(key), this.item(value, old && this.options.known?.entry(old, key))];
     });
     return {
@@ -102,25 +100,26 @@ export class GraphWriter {
   }
 
   private object(value: object, old: unknown): number {
-    const from = this.options.known?.pathOf(value) ?? this.options.outerPathOf?.(value);
+    const from = this.options.known?.pathOf(value);
     const node: Node = from ? { from } : this.typeOf(value);
     const [index] = this.add(node);
     this.indexes.set(value, index);
-    if (!from) Object.assign(node, this.content(value, old));
+    if (!from && node.type !== PACKED) Object.assign(node, this.content(value, old));
     return index;
   }
 
   private typeOf(value: object): Node {
+    if (codecOf(value) || temporalTypeOf(value)) return { type: PACKED, text: packed(value) };
     const kind = kindOf(value);
     const prototype = Object.getPrototypeOf(value);
     const name = prototype?.constructor?.name || "an anonymous class";
-    if (!kind || this.options.isLive(value)) {
+    if (!kind || !this.options.isData(value)) {
       throw new Unrecordable(`contains an instance of ${name}, which is not data`);
     }
     const node = { type: kind.name, ...(types.isTypedArray(value) && { size: value.length }) };
     if (isRecord(value) || name === kind.name) return node;
     if (this.options.classes.nameOf(prototype)) return { ...node, class: name };
-    throw new Unrecordable(`contains an instance of ${name}, which the option \`classes\` lacks`);
+    throw new Unrecordable(`contains an instance of ${name}, which needs registerCodec()`);
   }
 
   private content(value: object, old: unknown): Node {
@@ -164,6 +163,7 @@ export class GraphReader {
     if (!node.type) return old;
     const primitive = PRIMITIVES.get(node.type);
     if (primitive) return primitive(node.text ?? "", old);
+    if (node.type === PACKED) return this.values.getOrInsert(index, unpacked(node.text ?? ""));
     const value = this.create(node, entriesOf(old));
     this.values.set(index, value);
     applyEdit(value, this.edit(node));
@@ -174,10 +174,28 @@ export class GraphReader {
     const value = KINDS.find((kind) => kind.name === type)?.create(size);
     const prototype = name && this.classes.prototypeOf(name);
     if (!value || (name && !prototype)) {
-      throw new Unrecordable(`needs the class ${name ?? type}, which the option \`classes\` lacks`);
+      throw new Unrecordable(
+        `needs the class ${name ?? type}, which is missing from the option \`classes\``,
+      );
     }
     applyEdit(value, { drop: [], set: [...entries] });
     return prototype ? Object.setPrototypeOf(value, prototype) : value;
+  }
+}
+
+function packed(value: object): string {
+  try {
+    return packExact(value, "value").json;
+  } catch (error) {
+    throw new Unrecordable(`has a value that its codec refuses (${(error as Error).message})`);
+  }
+}
+
+function unpacked(json: string): unknown {
+  try {
+    return unpack(decode(json), "value");
+  } catch (error) {
+    throw new Unrecordable(`cannot be read (${(error as Error).message})`);
   }
 }
 

@@ -1,9 +1,9 @@
 // Reads and writes every kind of data object in one way, as a map of entries.
 
+import { EventEmitter } from "node:events";
 import { types } from "node:util";
-import { type Closure, internalsOf } from "../../functions/captures.js";
-import { sourceOf } from "../../functions/source.js";
 import { classesOf } from "../../values/classes.js";
+import { internalsOf } from "./inspector.js";
 
 export type Entries = Map<unknown, unknown>;
 
@@ -38,25 +38,7 @@ const TYPED_ARRAYS = [
   ...[Float32Array, Float64Array, BigInt64Array, BigUint64Array],
 ];
 
-/** A variable of the task, as an object with one entry. */
-export class Variable {
-  constructor(
-    readonly name: string,
-    readonly get: () => unknown,
-    readonly set: (value: unknown) => void,
-  ) {}
-}
-
 export const KINDS: Kind[] = [
-  kind<Variable>({
-    name: "Variable",
-    matches: (it) => it instanceof Variable,
-    create() {
-      throw new TypeError("a stored value cannot create a variable");
-    },
-    entries: (it) => [["value", it.get()]],
-    set: (it, _, value) => it.set(value),
-  }),
   { name: "Object", matches: (it) => tagOf(it) === "Object", create: () => ({}), ...FIELDS },
   kind<unknown[]>({
     ...FIELDS,
@@ -158,25 +140,24 @@ export function isObject(value: unknown): value is object {
 
 const privacy = new WeakMap<object, boolean>();
 
-function hasPrivateFields(object: object): boolean {
+/** Only spares the inspector, which is slow, the classes that cannot have any. */
+export function hasPrivateFields(object: object): boolean {
   return classesOf(object).some((prototype) => {
     const type: unknown = prototype.constructor;
     if (!privacy.has(prototype) && typeof type === "function") {
-      privacy.set(
-        prototype,
-        sourceOf(type as Closure).tokens.some((it) => it.startsWith("#")),
-      );
+      privacy.set(prototype, /\.#[\p{ID_Start}$_]/u.test(Function.prototype.toString.call(type)));
     }
     return privacy.get(prototype);
   });
 }
 
 /** Leaves out accessors, so that no code runs. */
-export function* fieldsOf(object: object): Iterable<[unknown, unknown]> {
+function* fieldsOf(object: object): Iterable<[unknown, unknown]> {
   if (hasPrivateFields(object)) yield* internalsOf(object)?.privates ?? [];
   for (const key of Reflect.ownKeys(object)) {
     const field = Object.getOwnPropertyDescriptor(object, key);
-    if (field?.enumerable && "value" in field) yield [key, field.value];
+    const isListeners = object instanceof EventEmitter && /^_events(Count)?$/.test(String(key));
+    if (field?.enumerable && "value" in field && !isListeners) yield [key, field.value];
   }
 }
 

@@ -1,4 +1,4 @@
-// Lists the objects that can be reached from a tool's variables, with their paths and contents.
+// Lists the objects that can be reached from a call's variables, with their paths and contents.
 
 import { accessor } from "../../values/unpack.js";
 import { type Entries, entriesOf, isObject } from "./kinds.js";
@@ -9,17 +9,17 @@ type Segment = string | number | [position: number, half: 0 | 1];
 export type Path = Segment[];
 
 export class Inventory {
-  /** The entries that each data object had. Live objects have only a path. */
+  /** The entries that each own object had. Others have only a path. */
   readonly contents = new Map<object, Entries>();
   private readonly places = new Map<object, { parent: object; segment: Segment }>();
 
-  constructor(variables: Entries, isLive: (value: object) => boolean) {
+  constructor(variables: Entries, isOwn: (value: object) => boolean) {
     this.contents.set(variables, variables);
     for (const [parent, entries] of this.contents) {
       const visit = (value: unknown, segment: Segment) => {
         if (!isObject(value) || this.places.has(value)) return;
         this.places.set(value, { parent, segment });
-        if (!isLive(value)) this.contents.set(value, entriesOf(value));
+        if (isOwn(value)) this.contents.set(value, entriesOf(value));
       };
       let position = 0;
       for (const [key, value] of entries) {

@@ -1,0 +1,53 @@
+// Replaces globals with functions that serve a task's own code, and pass all other calls on.
+
+import { syncBuiltinESMExports } from "node:module";
+import { shared } from "../../copies.js";
+import { activeTask, type TaskScope } from "../context.js";
+import { CLOCKS } from "./clocks.js";
+import { COMBINATORS } from "./combinators.js";
+import { RANDOMNESS } from "./randomness.js";
+import { TIMERS } from "./timers.js";
+
+// biome-ignore lint/suspicious/noExplicitAny: each replacement declares its own parameters
+type Callable = (...args: any[]) => unknown;
+
+export interface Replacement {
+  /** Returns the object that has the function. Fake timers can replace that object too. */
+  owner(): object | undefined;
+  name: string;
+  /** Serves a call from task code. `original` makes the call that it replaces. */
+  inTask?(scope: TaskScope, args: Parameters<Callable>, original: Callable): unknown;
+  /** Takes the place of `inTask` for a function that needs more than that. */
+  wrap?(original: Callable): Callable;
+}
+
+const ALL = [...CLOCKS, ...RANDOMNESS, ...TIMERS, ...COMBINATORS];
+const installed = shared("replaced globals", () => new WeakSet<object>());
+
+/** Call it again before each run, because a test runner may have put its fakes on top. */
+export function replaceGlobals(): void {
+  let hasChanged = false;
+  for (const replacement of ALL) {
+    const { name, wrap = (original) => forTasks(original, replacement) } = replacement;
+    const owner = replacement.owner();
+    const original: unknown = owner && Reflect.get(owner, name);
+    if (!owner || typeof original !== "function" || installed.has(original)) continue;
+    const value = wrap(original as Callable);
+    const { enumerable = false } = Object.getOwnPropertyDescriptor(owner, name) ?? {};
+    installed.add(value);
+    const field = { value, enumerable, writable: true, configurable: true };
+    hasChanged = Reflect.defineProperty(owner, name, field) || hasChanged;
+  }
+  if (hasChanged) syncBuiltinESMExports();
+}
+
+/** A proxy keeps the function's name and properties, such as the hook of `util.promisify`. */
+function forTasks(original: Callable, { inTask }: Replacement): Callable {
+  return new Proxy(original, {
+    apply(target, self, args) {
+      const scope = activeTask();
+      if (!scope) return Reflect.apply(target, self, args);
+      return inTask?.(scope, args, (...given) => Reflect.apply(target, self, given));
+    },
+  });
+}
