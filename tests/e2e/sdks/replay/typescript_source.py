@@ -1,4 +1,7 @@
-"""Writes a program as a TypeScript module. Cancellation is an `AbortSignal` passed downwards."""
+"""Writes a program as a TypeScript module.
+
+A branch is cancelled by an `AbortSignal` that is passed downwards, or by `race` and `timeout`.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +10,10 @@ from textwrap import indent
 from grammar import Node, Program
 
 HEADER = """\
-import { Expired, runStep, scope, sleep, StepFailed, uuid, waitForSignal } from "standfast";
+import { Expired, race, runStep, scope, sleep, StepFailed, timeout } from "standfast";
+import { uuid, waitForSignal } from "standfast";
 import { child, perform, release, retry, Semaphore, shared, talk, unwrap, work } from "steps";
-import { either, type Trace } from "steps";
+import { either, type Trace, withNatives } from "steps";
 """
 
 
@@ -32,6 +36,19 @@ def catching(body: list[str], condition: str, handler: str) -> list[str]:
     return ["try {", nest(*body), "} catch (error) {", nest(check, handler), "}"]
 
 
+def has_waits(node: Node) -> bool:
+    return any(it.kind in ("signal", "never") for it in node.walk())
+
+
+def may_be_left(node: Node) -> bool:
+    """Whether a task may return while this loser of a native race runs: it must end with a call."""
+    outlasts = ("settled", "any")
+    return not any(
+        it.style in outlasts or it.kind == "background" or (it.kind == "all" and it.limit)
+        for it in node.walk()
+    )
+
+
 class Writer:
     def __init__(self) -> None:
         self.functions: list[str] = []
@@ -45,7 +62,9 @@ class Writer:
         """Returns an expression that makes a call, or calls a new helper function."""
         if node.is_bare:
             return self.call(node, signal)
-        return f"{self.define(f'branch{node.site}', node)}(t, at, {signal})"
+        helper = f"{self.define(f'branch{node.site}', node)}(t, at, {signal})"
+        # Branches that wait for one signal at the same time each need a scope.
+        return f"scope(t.branch(at, {node.site}), () => {helper})" if has_waits(node) else helper
 
     def call(self, node: Node, signal: str = "signal") -> str:
         input = f'{{ call: {label(node)}, ms: {node.ms}, fails: "{node.fails}" }}'
@@ -55,6 +74,10 @@ class Writer:
                 return f"work({input}, {{ {option} }})"
             case "step", "identical":
                 return f'work({{ call: t.anyone, ms: 20, fails: "{node.fails}" }}, {{ {option} }})'
+            case "step", "lambda" if node.site % 2:
+                closure = f"async (it) => {{ box.value = await perform({input}, it); }}"
+                step = f'runStep("own", {closure}, {{ retry, {option} }})'
+                return f'((box) => {step}.then(() => box.value))({{ value: "" }})'
             case "step", "lambda":
                 return f'runStep("own", (it) => perform({input}, it), {{ retry, {option} }})'
             case "interruptible", _:
@@ -68,7 +91,7 @@ class Writer:
             case "timer", _:
                 return f"new Promise((resolve) => setTimeout(resolve, {node.ms}))"
             case "value", _:
-                return "uuid()"
+                return "uuid().then(withNatives)"
             case "never", _:
                 return f'waitForSignal("never", {{ {option} }})'
             case "signal", _:
@@ -158,34 +181,43 @@ class Writer:
         return ["{", nest(*lines), "}"]
 
     def write_race(self, node: Node) -> list[str]:
-        inner = f"inner{node.site}" if node.cancels else "signal"
+        cancels = node.cancels or not all(map(may_be_left, node.children))
+        if cancels and node.style == "race" and node.site % 2:
+            functions = ", ".join(f"() => {self.branch(child)}" for child in node.children)
+            return [f"t.got(null, await race({functions}));"]
+        inner = f"inner{node.site}" if cancels else "signal"
         branches = ", ".join(self.branch(child, inner) for child in node.children)
         race = f"t.got(null, await Promise.{node.style}([{branches}]));"
-        if not node.cancels:
+        if not cancels:
             return [race]
         abort = f"  losers{node.site}.abort();"
         return [*self.controller(node), "try {", nest(race), "} finally {", abort, "}"]
 
     def write_timeout(self, node: Node) -> list[str]:
         child, timeout = node.children[0], f"timeout{node.site}"
-        got = f"t.got({label(child)}, await {self.branch(child, f'either(signal, {timeout})')});"
+        if node.cancels:
+            setup = [f"const {timeout} = AbortSignal.timeout({node.ms});"]
+            call, expired = self.branch(child, f"either(signal, {timeout})"), f"{timeout}.aborted"
+        else:
+            setup, expired = [], "error instanceof Expired"
+            call = f"timeout({node.ms}, () => {self.branch(child)})"
+        got = f"t.got({label(child)}, await {call});"
         return [
             f't.note("timing", {label(node)});',
-            f"const {timeout} = AbortSignal.timeout({node.ms});",
-            *catching([got], f"{timeout}.aborted", f't.note("timeout", {label(node)});'),
+            *setup,
+            *catching([got], expired, f't.note("timeout", {label(node)});'),
         ]
 
     def write_background(self, node: Node) -> list[str]:
         started, other = node.children
         promise = f"promise{node.site}"
-        if not node.cancels:
-            start = f"const {promise} = {self.branch(started)};"
-            return [start, self.statement(other), f"t.got({label(started)}, await {promise});"]
-        # Node ends the process if a helper's promise rejects without a handler.
-        handler = "" if started.is_bare else ".catch(() => {})"
-        start = f"void {self.branch(started, f'inner{node.site}')}{handler};"
-        body = ["try {", nest(self.statement(other)), "} finally {"]
-        return [*self.controller(node), start, *body, f"  losers{node.site}.abort();", "}"]
+        start = f"const {promise} = {self.branch(started, f'inner{node.site}')};"
+        # A rejection without a handler would fail the task.
+        handler = f"{promise}.catch(() => {{}});"
+        joins = [] if node.cancels else [f"t.got({label(started)}, await {promise});"]
+        body = ["try {", nest(self.statement(other), *joins), "} finally {"]
+        abort = f"  losers{node.site}.abort();"
+        return [*self.controller(node), start, handler, *body, abort, "}"]
 
     def write_resume(self, node: Node) -> list[str]:
         wait, other = node.children

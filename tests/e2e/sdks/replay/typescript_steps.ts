@@ -1,9 +1,11 @@
 // The worker of the generated TypeScript programs, with their steps and their trace.
 
+import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import { openSync, writeSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { App, type Attempt, Permanent } from "standfast";
+import { refusals } from "./typescript_refusals.ts";
 
 const settings = JSON.parse(process.env.PROGRAM_SETTINGS ?? "");
 export const { retry } = settings;
@@ -12,8 +14,12 @@ const app = new App();
 const ledger = openSync("ledger", "a");
 let boundaries = 0;
 
+// Bound outside any task, where the clock and the random values are the real ones.
+const realNow = AsyncResource.bind(() => Date.now());
+const nonce = AsyncResource.bind(() => randomBytes(6).toString("hex"));
+
 function write(row: object): void {
-  writeSync(ledger, `${JSON.stringify({ pid: process.pid, ms: Date.now(), ...row })}\n`);
+  writeSync(ledger, `${JSON.stringify({ pid: process.pid, ms: realNow(), ...row })}\n`);
 }
 
 function boundary(): void {
@@ -26,7 +32,7 @@ function boundary(): void {
 /** Writes down what one execution of a program observes. */
 export class Trace {
   readonly anyone: string;
-  private readonly execution = randomBytes(6).toString("hex");
+  private readonly execution = nonce();
 
   constructor(private readonly run: string) {
     this.anyone = `${run}/anyone`;
@@ -34,6 +40,11 @@ export class Trace {
 
   note(kind: string, label: string | null, value: unknown = null): void {
     write({ kind, label, value, run: this.run, execution: this.execution });
+  }
+
+  /** Names a branch uniquely within its task. */
+  branch(at: string, site: number): string {
+    return `b${site}${at.slice(this.run.length).replaceAll(".", "_")}`;
   }
 
   asks(signal: string): string {
@@ -90,7 +101,7 @@ interface Work {
 
 export async function perform({ call, ms, fails }: Work, attempt: Attempt): Promise<string> {
   const { number, signal } = attempt;
-  const value = `<${call}#${randomBytes(6).toString("hex")}>`;
+  const value = `<${call}#${nonce()}>`;
   const step = `${attempt.task}/${attempt.step}`;
   write({ kind: "ran", label: call, run: call.split(/[./]/)[0], value, step, number });
   boundary();
@@ -110,9 +121,16 @@ export const talk = step("talk", "interruption", { interruptible: true });
 export const release = step("release", "cleanup", { cleanup: true });
 export const child = app.task("child", (input: Work) => work(input), { retry });
 
+/** Adds what the code reads from the clock and the generator after a stored value. */
+export function withNatives(value: unknown): string {
+  return [value, Date.now(), performance.now(), Math.random(), crypto.randomUUID()].join();
+}
+
 export function serve(programs: Record<number, (t: Trace, at: string) => Promise<void>>) {
+  const checkRefusal = refusals(app, retry);
   const main = async ({ seed, run }: { seed: number; run: string }) => {
     const trace = new Trace(run);
+    if (seed % 3 === 0) await checkRefusal(seed / 3, run);
     await programs[seed]?.(trace, run);
     trace.note("returned", run);
   };
