@@ -7,7 +7,6 @@ from typing import Any, TypeVar
 
 from harness import PATIENCE_SECONDS, ServerTest, run_worker, until
 from standfast import App, TaskHandle, Worker
-from standfast._codec.warnings import warn_once
 
 T = TypeVar("T")
 _queues = (f"q{number}" for number in itertools.count())
@@ -15,7 +14,6 @@ _queues = (f"q{number}" for number in itertools.count())
 
 class FunctionTest(ServerTest):
     def setUp(self) -> None:
-        warn_once.cache_clear()  # An earlier test may have caused the same warning.
         self.queue = next(_queues)
         self.app = App(self.server.url, self.server.token, queue=self.queue)
         self.addCleanup(self.app.client.close)

@@ -189,7 +189,11 @@ class Kit(unittest.TestCase):
         plain = self.app.task(name="plain")(lambda: sync.propose(1))
         with self.assertRaisesRegex(sf.UsageError, "needs a task with"):
             run_task(plain)
-        checked = self.app.task(name="checked", acceptance={"check": self.small})(lambda: Patch(1))
+
+        @self.app.task(acceptance={"check": self.small})
+        def checked() -> Patch:
+            return Patch(1)
+
         with self.assertRaisesRegex(sf.UsageError, "small-1 returned {'ok': False}"):
             run_task(checked, fakes={"small": [{"ok": False}]})
 

@@ -65,7 +65,7 @@ class Refusals(unittest.TestCase):
 
     def test_an_argument_that_is_not_stored(self) -> None:
         @self.app.step(approval=True)
-        async def pay(order: Any) -> None:
+        async def pay(order: Any = sf.INJECTED) -> None:
             self.fail("it ran")
 
         def with_order(step: Any) -> Any:

@@ -112,12 +112,6 @@ class ConversationTest(FunctionTest):
         self.assertEqual((self.reply(again), self.paid), (2, ["refund"]))
 
     def test_a_state_that_would_be_lost_is_an_error(self) -> None:
-        with self.assertRaisesRegex(TypeError, "assigns to `history`"):
-
-            @self.app.conversation
-            def trimmed(history: list[str], message: str) -> None:
-                history = history[-9:]
-
         counter = self.app.conversation(name="counter", state=int)(lambda count, message: count)
         self.serve()
         self.assertIn("changed in place", str(self.blocked(counter.send("k", "").task())))

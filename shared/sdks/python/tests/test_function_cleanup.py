@@ -66,14 +66,13 @@ class Cleanup(FunctionTest):
             branches = [asyncio.ensure_future(it) for it in (twice(), self.hold("dropped"))]
             result = await sf.wait_for_signal("go")
             branches[0].cancel()
-            branches.append(asyncio.ensure_future(self.echo("not awaited")))
             return result
 
         self.serve(cache_size=0)
         self.suspended(handle := job.start(), "signal.go-1")
         handle.signal("go", 1)
         self.assertEqual(self.finish(handle), 1)
-        self.assertEqual(sorted(self.runs), ["dropped", "flaky", "not awaited", "second"])
+        self.assertEqual(sorted(self.runs), ["dropped", "flaky", "second"])
 
     def test_synchronous_branches_clean_up(self) -> None:
         def hold(item: str) -> None:

@@ -1,20 +1,34 @@
-"""`loop.time()` and absolute deadlines in durable functions, against a real server."""
+"""The time and the random numbers that a task's own code sees."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import logging
+import os
+import pickle
+import queue
+import random
+import secrets
 import sys
 import time
+import uuid
 from collections.abc import Awaitable, Callable
+from datetime import date, datetime, timezone
 from typing import Any
 from unittest import mock
+from uuid import UUID, uuid1, uuid4
 
 import anyio
+import anyio.to_thread
 import async_timeout
+from pydantic import BaseModel, Field
 
 import standfast as sf
 from function_harness import FunctionTest
 from harness import until
+from standfast import sync
+from standfast.testing import ReplayMismatch, crash_test, replay, run_task
 
 
 def now() -> float:
@@ -62,6 +76,118 @@ async def outcome(form: int, deadline: float, call: Callable[[], Awaitable[Any]]
     return "in time"
 
 
+class Stamped(BaseModel):
+    """Holds its factories from before the first task."""
+
+    at: datetime = Field(default_factory=datetime.now)
+    seconds: float = Field(default_factory=time.time)
+    id: UUID = Field(default_factory=uuid4)
+
+
+TIMES: list[Callable[[], Any]] = [
+    *(time.time, time.time_ns, time.monotonic, time.perf_counter, time.monotonic_ns, time.gmtime),
+    *(time.ctime, datetime.now, datetime.today, date.today, lambda: datetime.now(timezone.utc)),
+    lambda: time.strftime("%c"),
+]
+DRAWS: list[Callable[[], Any]] = [
+    *(random.random, uuid4, uuid1, secrets.token_hex, Stamped, lambda: os.urandom(5)),
+    *(lambda: random.gauss(0, 1), lambda: random.sample(range(10**6), 3)),
+    *(lambda: random.Random().random(), lambda: random.SystemRandom().random()),
+    *(getattr(uuid, name) for name in ("uuid6", "uuid7") if hasattr(uuid, name)),
+]
+
+
+def read_all(sources: list[Callable[[], Any]] = TIMES + DRAWS) -> list[str]:
+    return [repr(read()) for read in sources]
+
+
+class Values(FunctionTest):
+    def test_every_source_repeats_in_async_code_in_threads_and_in_synchronous_tasks(self) -> None:
+        @self.app.task
+        async def job() -> None:
+            seen = [read_all(), *await asyncio.gather(self.echo(1), asyncio.to_thread(read_all))]
+            await asyncio.sleep(0.01)
+            await self.echo([*seen, read_all(), await anyio.to_thread.run_sync(read_all)])
+            await sf.wait_for_signal("go")
+
+        @self.app.task
+        def blocking() -> None:
+            first = read_all()
+            time.sleep(0.01)
+            self.echo.blocking([first, read_all()])
+            sync.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        for task in (job, blocking):
+            self.suspended(handle := task.start(), "signal.go-1")
+            handle.signal("go")
+            self.finish(handle)  # Another argument would be a mismatch.
+            replay(task, handle.id)
+
+    def test_the_time_is_that_of_the_last_entry_or_timer(self) -> None:
+        start = datetime(2031, 5, 6, tzinfo=timezone.utc)
+
+        @self.app.task
+        def job() -> list[int]:
+            times = [time.time()]
+            sync.sleep("1h")
+            times.append(time.time())
+            for seconds in (60, 0.5):
+                time.sleep(seconds)
+                times.append(time.time())
+            return [round(10 * (it - start.timestamp())) for it in times]
+
+        self.assertEqual(crash_test(job, now=start).output, [0, 36_000, 36_600, 36_605])
+
+    def test_values_differ_between_tasks_and_after_a_rewind(self) -> None:
+        @self.app.task
+        async def job() -> Any:
+            await sf.checkpoint("start")
+            before = read_all(DRAWS)
+            await self.echo(1)
+            return before, read_all(DRAWS)
+
+        self.serve()
+        first, other = self.finish(handle := job.start()), self.finish(job.start())
+        self.rewind(handle, "echo-1")
+        before, after = self.finish(handle)
+        self.assertEqual(before, first[0])
+        values = [*first[0], *first[1], *other[0], *other[1], *after]
+        self.assertEqual(len(set(values)), len(values))
+
+    def test_steps_logs_and_the_host_keep_the_real_ones(self) -> None:
+        class Sampling(logging.Handler):
+            def emit(self, record: logging.LogRecord) -> None:
+                years.append(time.gmtime(record.created).tm_year)
+                uuid4()
+
+        @self.app.task
+        async def job() -> Any:
+            if not sf.is_replaying():
+                logger.warning("only once")
+            with contextlib.suppress(queue.Empty):
+                queue.Queue[None]().get(timeout=0.001)
+            await self.echo(str(uuid4()))
+            years.append(await sf.run_step("year", lambda: date.today().year))
+            random.seed(7)
+            return date.today().year, random.random()
+
+        years: list[int] = []
+        logger, state = logging.Logger("application"), random.getstate()
+        logger.addHandler(Sampling())
+        output = crash_test(job, now=datetime(1999, 1, 9, tzinfo=timezone.utc)).output
+        self.assertEqual(list(output), [1999, random.Random(7).random()])
+        self.assertEqual((set(years), random.getstate()), ({date.today().year}, state))
+        self.assertEqual(pickle.loads(pickle.dumps(TIMES[:2])), TIMES[:2])
+
+    def test_an_old_journal_with_clock_readings_is_a_mismatch(self) -> None:
+        job = self.app.task(name="job")(lambda: None)
+        output = {"seen": 0, "events": [], "clock": [[1, 1]]}
+        entry = {"step": "asyncio.events-1", "status": "succeeded", "output": output}
+        journal: Any = {"function": "job", "input": {}, "entries": [entry], "open": []}
+        self.assertRaises(ReplayMismatch, replay, job, {**journal, "runtime": 4})
+
+
 class Clock(FunctionTest):
     def replayed(self, job: Any) -> list[Any]:
         """Runs a task with every form up to the signal `go`, and returns the replays' results."""
@@ -73,26 +199,11 @@ class Clock(FunctionTest):
             results.append(self.finish(handle))
         return results
 
-    def test_a_deadline_that_was_met_does_not_expire_in_a_slow_replay(self) -> None:
-        @self.app.task
-        async def job(form: int) -> str:
-            deadline = now() + 0.3
-            if sf.current_attempt().number > 1:
-                time.sleep(0.35)
-            await asyncio.sleep(0)
-            result = await outcome(form, deadline, lambda: asyncio.sleep(0))
-            self.runs.append(result)
-            await sf.wait_for_signal("go")
-            return result
-
-        self.assertEqual(self.replayed(job), self.runs[::2])
-
-    def test_a_deadline_that_was_missed_is_missed_in_a_fast_replay(self) -> None:
+    def test_a_deadline_that_was_missed_is_missed_in_a_replay(self) -> None:
         @self.app.task
         async def job(form: int) -> str:
             deadline = now() + 0.1
-            if sf.current_attempt().number == 1:
-                time.sleep(0.15)
+            time.sleep(0.11)
             result = await outcome(form, deadline, lambda: self.echo("too late"))
             await sf.wait_for_signal("go")
             return result
@@ -100,30 +211,10 @@ class Clock(FunctionTest):
         self.assertEqual(self.replayed(job), ["timed out"] * len(FORMS))
         self.assertEqual(self.runs, [])
 
-    def test_a_deadline_is_checked_at_its_original_time_where_no_call_was_made(self) -> None:
-        @self.app.task
-        async def job(form: int) -> str:
-            deadline = now() + 3600
-            go = asyncio.ensure_future(sf.wait_for_signal("go"))
-            await sf.uuid()
-            result = await outcome(form, deadline, lambda: asyncio.sleep(0))
-            await go
-            return result
-
-        real_time = time.time
-        self.serve(cache_size=0)
-        handles = [job.start(form) for form in range(len(FORMS))]
-        for handle in handles:
-            self.suspended(handle, "signal.go-1")
-        with mock.patch("time.time", lambda: real_time() + 7200):
-            for handle in handles:
-                handle.signal("go")
-                self.assertEqual(self.finish(handle), "in time")
-
     def test_a_shared_deadline_cancels_one_call_and_skips_the_rest(self) -> None:
         @self.app.task
         async def job(form: int) -> list[str]:
-            deadline = now() + 1.2
+            deadline = now() + 0.3
             first = await outcome(1, deadline, lambda: sf.wait_for_signal("never"))
             second = await outcome(form, deadline, lambda: self.echo("too late"))
             await sf.wait_for_signal("go")
@@ -132,21 +223,15 @@ class Clock(FunctionTest):
         self.assertEqual(self.replayed(job), [["timed out"] * 2] * len(FORMS))
         self.assertEqual(self.runs, [])
 
-    def test_a_busy_loop_is_one_record_and_replays_with_the_same_count(self) -> None:
+    def test_a_loop_that_waits_for_the_clock_fails(self) -> None:
         @self.app.task
         async def job() -> None:
-            deadline, turns = now() + 0.1, 0
-            while now() < deadline:
-                turns += 1
-            self.runs.append(turns)
-            await sf.wait_for_signal("go")
+            deadline = time.monotonic() + 0.1
+            while time.monotonic() < deadline:
+                pass
 
-        self.serve(cache_size=0)
-        self.suspended(handle := job.start(), "signal.go-1")
-        handle.signal("go")
-        self.finish(handle)
-        self.assertEqual(self.runs, self.runs[:1] * 2)
-        self.assertEqual(set(self.statuses(handle)), {"asyncio.events-1", "signal.go-1"})
+        with mock.patch("standfast._functions.clock.POLL_SECONDS", 0.01):
+            self.assertRaisesRegex(sf.UsageError, "sleep between the readings", run_task, job)
 
     def test_polling_the_clock_does_not_prevent_a_suspension(self) -> None:
         @self.app.task

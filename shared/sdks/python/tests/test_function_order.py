@@ -48,7 +48,7 @@ class Identity(ReplayTest):
         self.assertEqual(started, [*range(8)] * 2)
 
     def test_branches_that_start_in_another_order_keep_their_results(self) -> None:
-        orders, runs, observed = iter(["abc", "cab"]), itertools.count(), []
+        orders, observed = iter(["abc", "cab"]), []
 
         @dataclass
         class Shop:
@@ -59,9 +59,8 @@ class Identity(ReplayTest):
                 return self.name.title()
 
         async def branch(name: str) -> list[Any]:
-            run = next(runs)  # Differs in each replay.
-            closure = await sf.run_step("upper", lambda: name.upper() * (run >= 0))
-            return [name, closure, await Shop(name).title(), await self.echo(name), await sf.uuid()]
+            closure = await sf.run_step("upper", lambda: name.upper())
+            return [name, closure, await Shop(name).title(), await self.echo(name)]
 
         @self.app.task
         async def job() -> None:
@@ -70,9 +69,46 @@ class Identity(ReplayTest):
 
         self.serve(cache_size=0)
         self.finish(self.replayed(job))
-        self.assertEqual(observed[0], observed[1])
-        self.assertEqual([it[:4] for it in observed[1]], [[*"aAAa"], [*"bBBb"], [*"cCCc"]])
+        self.assertEqual(observed, [[[*"aAAa"], [*"bBBb"], [*"cCCc"]]] * 2)
         self.assertEqual(sorted(self.runs), ["a", "b", "c"])
+
+    def test_closures_that_differ_in_both_order_and_values_are_a_mismatch(self) -> None:
+        orders, runs = iter(["abc", "cab"]), itertools.count()
+
+        async def branch(name: str) -> str:
+            run = next(runs)  # Differs in each replay.
+            return await sf.run_step("upper", lambda: name.upper() * (run >= 0))
+
+        @self.app.task
+        async def job() -> None:
+            await asyncio.gather(*map(branch, next(orders)))
+            await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        self.assertIn("another order", self.blocked(self.replayed(job)).message)
+
+    def test_a_renamed_helper_and_a_library_s_tasks_do_not_swap_results(self) -> None:
+        numbers = itertools.count()
+
+        async def before() -> Any:
+            return await sf.run_step("next", partial(next, numbers))
+
+        async def after() -> Any:
+            return await before()
+
+        @self.app.task
+        async def job(is_renamed: bool) -> None:
+            is_first = sf.current_attempt().number == 1
+            if is_first:  # Like a connection that is then cached.
+                await asyncio.create_task(asyncio.sleep(0))
+            helper = after if is_renamed and not is_first else before
+            self.runs.append(await asyncio.gather(*(helper() for _ in range(4))))
+            await sf.wait_for_signal("go")
+
+        self.serve(cache_size=0)
+        for is_renamed in (False, True):
+            self.finish(self.replayed(job, is_renamed))
+            self.assertEqual(self.runs[-1], self.runs[-2])
 
     def test_closures_in_sequence_may_capture_other_values_but_not_swap_them(self) -> None:
         @self.app.task
@@ -85,10 +121,9 @@ class Identity(ReplayTest):
         self.serve(cache_size=0)
         self.assertEqual(self.finish(self.replayed(job, "ab", "xy")), ["A", "B"])
         self.assertEqual(self.finish(self.replayed(job, "ab", "bb")), ["A", "B"])
-        with self.assertLogs("standfast", "WARNING") as logs:
-            blocked = self.blocked(self.replayed(job, "ab", "ba"))
+        blocked = self.blocked(self.replayed(job, "ab", "ba"))
         self.assertEqual(blocked.reason, "replay_mismatch")
-        self.assertIn("another order", logs.output[0])
+        self.assertIn("another order", blocked.message)
 
     def test_closures_that_capture_only_mutable_values_are_not_swapped_either(self) -> None:
         @self.app.task
@@ -101,10 +136,9 @@ class Identity(ReplayTest):
         self.serve(cache_size=0)
         self.assertEqual(self.finish(self.replayed(job, "ab", "xy")), ["a", "b"])
         self.assertEqual(self.blocked(self.replayed(job, "a", "ba")).reason, "replay_mismatch")
-        with self.assertLogs("standfast", "WARNING") as logs:
-            blocked = self.blocked(self.replayed(job, "ab", "ba"))
+        blocked = self.blocked(self.replayed(job, "ab", "ba"))
         self.assertEqual(blocked.reason, "replay_mismatch")
-        self.assertIn("another order", logs.output[0])
+        self.assertIn("another order", blocked.message)
 
     def test_a_changed_open_call_is_not_sent_as_a_second_one(self) -> None:
         @self.app.task

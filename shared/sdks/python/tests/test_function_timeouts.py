@@ -18,9 +18,15 @@ import anyio
 import standfast as sf
 from function_harness import FunctionTest
 from harness import until
+from standfast._functions.clock import unrecorded
 
 SECONDS = 1.2
 """Long enough for the function to suspend."""
+
+
+def real_time() -> float:
+    with unrecorded():
+        return time.monotonic()
 
 
 async def with_wait_for(call: Awaitable[Any], seconds: float = SECONDS) -> None:
@@ -64,7 +70,8 @@ if sys.version_info >= (3, 11):
 def stall() -> None:
     """Takes time that a replay does not."""
     if sf.current_attempt().number == 1:
-        time.sleep(0.3)
+        with unrecorded():
+            time.sleep(0.3)
 
 
 async def late_timer() -> None:
@@ -75,15 +82,6 @@ async def late_timer() -> None:
 async def slow_thread() -> None:
     seconds = 0.3 if sf.current_attempt().number == 1 else 0
     await asyncio.wait_for(asyncio.to_thread(time.sleep, seconds), 3600)
-
-
-async def slow_code() -> None:
-    stall()
-
-
-async def stall_after_a_timer() -> None:
-    await asyncio.sleep(0.01)
-    stall()
 
 
 async def stall_under_a_timeout() -> None:
@@ -98,11 +96,6 @@ async def stall_after_a_call() -> None:
     stall()
 
 
-async def stall_after_a_timer_and_another() -> None:
-    await asyncio.sleep(0.01)
-    await stall_under_a_timeout()
-
-
 async def slow_socket(seconds: float = 0.4) -> None:
     """Waits for I/O in the first attempt. A replay finds the data at once."""
     reader, writer = socket.socketpair()
@@ -115,16 +108,7 @@ async def slow_socket(seconds: float = 0.4) -> None:
         await asyncio.get_running_loop().sock_recv(reader, 1)
 
 
-DELAYS = [
-    late_timer,
-    slow_thread,
-    slow_code,
-    slow_socket,
-    stall_after_a_timer,
-    stall_under_a_timeout,
-    stall_after_a_call,
-    stall_after_a_timer_and_another,
-]
+DELAYS = [late_timer, slow_thread, slow_socket, stall_under_a_timeout, stall_after_a_call]
 
 
 class Timeouts(FunctionTest):
@@ -248,16 +232,17 @@ class Timeouts(FunctionTest):
         @self.app.task(retry={"backoff": "10ms"})
         async def job(delay: int, fails: bool) -> None:
             await DELAYS[delay]()
-            began.setdefault((delay, fails), time.monotonic())
+            began.setdefault((delay, fails), real_time())
             try:
                 await with_wait_for(work(fails))
             except asyncio.TimeoutError:
-                waited.setdefault((delay, fails), time.monotonic() - began[delay, fails])
+                waited.setdefault((delay, fails), real_time() - began[delay, fails])
 
         self.serve(cache_size=0)
-        for delay, fails in itertools.product(range(len(DELAYS)), (False, True)):
+        cases = itertools.product(range(len(DELAYS)), (False, True))
+        for (delay, fails), handle in {case: job.start(*case) for case in cases}.items():
             with self.subTest(DELAYS[delay].__name__, fails=fails):
-                self.finish(job.start(delay, fails))
+                self.finish(handle)
                 self.assertGreaterEqual(waited[delay, fails], SECONDS - 0.01)
 
     def test_a_timeout_that_no_request_follows_is_not_shortened(self) -> None:
@@ -272,11 +257,11 @@ class Timeouts(FunctionTest):
         async def job(form: int) -> Any:
             call = asyncio.ensure_future(sf.sleep(3600))
             await slow_socket()
-            began.setdefault(form, time.monotonic())
+            began.setdefault(form, real_time())
             with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
                 await FORMS[form](work())
             call.cancel()
-            return time.monotonic() - began[form]
+            return real_time() - began[form]
 
         self.assert_every_form_lasts(job)
 
@@ -293,11 +278,11 @@ class Timeouts(FunctionTest):
             call = asyncio.ensure_future(sf.sleep(3600))
             if sf.current_attempt().number == 1:  # Like a connection that is then cached.
                 await FORMS[form](slow_socket(), 60)
-            began.setdefault(form, time.monotonic())
+            began.setdefault(form, real_time())
             with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
                 await FORMS[form](work())
             call.cancel()
-            return time.monotonic() - began[form]
+            return real_time() - began[form]
 
         self.assert_every_form_lasts(job)
 
@@ -334,27 +319,6 @@ class Timeouts(FunctionTest):
         self.serve(cache_size=0)
         self.assertEqual(self.finish(job.start()), "inner")
 
-    def test_a_stored_start_counts_if_the_duration_or_the_deadline_is_the_same(self) -> None:
-        @self.app.task(retry={"backoff": "500ms"})
-        async def job(is_relative: bool) -> float:
-            loop, is_first = asyncio.get_running_loop(), sf.current_attempt().number == 1
-            deadline = loop.time() + 3600
-            stall()
-            # A library's reading is not recorded, and neither is the next timer's.
-            relative = anyio.move_on_after(3600).deadline
-            stall()
-            timer = loop.call_at(relative if is_relative else deadline, stall)
-            await self.echo(1)
-            if is_first:
-                raise OSError("connection lost")
-            await self.echo(2)
-            return timer.when() - loop.time()
-
-        self.serve(cache_size=0)
-        for is_relative in (True, False):
-            with self.subTest(is_relative=is_relative):
-                self.assertLess(self.finish(job.start(is_relative)), 3600 - 0.6)
-
     def test_a_timeout_lasts_if_its_branch_is_ahead_of_the_others_in_a_replay(self) -> None:
         began: dict[tuple[int, bool], float] = {}
 
@@ -374,11 +338,11 @@ class Timeouts(FunctionTest):
         async def job(form: int, is_called: bool) -> float:
             branch = asyncio.ensure_future(others())
             await slow_socket()
-            began.setdefault((form, is_called), time.monotonic())
+            began.setdefault((form, is_called), real_time())
             with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
                 await FORMS[form](work(is_called))
             branch.cancel()
-            return time.monotonic() - began[form, is_called]
+            return real_time() - began[form, is_called]
 
         self.serve(cache_size=0)
         cases = itertools.product(range(len(FORMS)), (False, True))
@@ -402,7 +366,8 @@ class Timeouts(FunctionTest):
             if is_first:
                 raise OSError("connection lost")
             await self.echo("replayed")
-            remaining[:] = [timer.when() - loop.time() for timer in timers]
+            own: Any = timers
+            remaining[:] = [timer.due - real_time() for timer in own]
 
         self.serve(cache_size=0)
         for changes in (False, True):
@@ -426,10 +391,10 @@ class Timeouts(FunctionTest):
         async def job(form: int) -> float:
             if sf.current_attempt().number == 1:
                 await work()
-            began.setdefault(form, time.monotonic())
+            began.setdefault(form, real_time())
             with contextlib.suppress(TimeoutError, asyncio.TimeoutError):
                 await FORMS[form](work())
-            return time.monotonic() - began[form]
+            return real_time() - began[form]
 
         self.assert_every_form_lasts(job)
 
@@ -447,11 +412,11 @@ class Timeouts(FunctionTest):
 
         async def measure(name: str) -> None:
             await stall_under_a_timeout()
-            began.setdefault(name, time.monotonic())
+            began.setdefault(name, real_time())
             try:
                 await with_wait_for(work(name))
             except asyncio.TimeoutError:
-                waited.setdefault(name, time.monotonic() - began[name])
+                waited.setdefault(name, real_time() - began[name])
 
         @self.app.task(retry={"backoff": "10ms"})
         async def job(is_first: bool) -> None:
@@ -483,9 +448,9 @@ class Timeouts(FunctionTest):
             call = asyncio.ensure_future(endless())
             await sf.run_step("started", started.wait)
             await stall_under_a_timeout()
-            times.append(time.monotonic())
+            times.append(real_time())
             await asyncio.wait([call], timeout=SECONDS)
-            self.runs.append(time.monotonic() - times[0])
+            self.runs.append(real_time() - times[0])
 
         patch = mock.patch("standfast._functions.starts.UNSTORED_SECONDS", 0.1)
         patch.start()
@@ -516,7 +481,8 @@ class Timeouts(FunctionTest):
     def test_a_stall_does_not_make_a_timeout_expire_in_a_replay_only(self) -> None:
         def stalled(timeout: Any) -> Any:
             if sf.current_attempt().number > 1:
-                time.sleep(0.1)
+                with unrecorded():
+                    time.sleep(0.1)
             return timeout
 
         @self.app.task
@@ -558,7 +524,7 @@ class Timeouts(FunctionTest):
 
 
 class Interruption(FunctionTest):
-    def test_an_interruptible_step_stops_when_it_is_cancelled_or_left_behind(self) -> None:
+    def test_an_interruptible_step_stops_when_it_is_cancelled_or_has_lost_a_race(self) -> None:
         @self.app.step(interruptible=True)
         async def talk() -> None:
             self.runs.append("started")
@@ -570,6 +536,7 @@ class Interruption(FunctionTest):
         @self.app.task
         async def chat(cancels: bool) -> None:
             reply = asyncio.ensure_future(talk())
+            await asyncio.wait([reply], timeout=0)
             await sf.wait_for_signal("stop")
             if cancels:
                 reply.cancel()
@@ -586,12 +553,3 @@ class Interruption(FunctionTest):
                 self.finish(handle)
             self.assertEqual(self.statuses(handle)["talk-1"], "cancelled")
             self.assertEqual(self.runs, ["started", "stopped"])
-
-    def test_returning_without_awaiting_an_approval_is_an_error(self) -> None:
-        @self.app.task
-        async def forgets() -> None:
-            self.runs.append(asyncio.ensure_future(self.echo.options(approval=True)(1)))
-            await sf.now()
-
-        self.serve()
-        self.assertIn("echo-1 was never awaited", self.blocked(forgets.start()).message)

@@ -145,13 +145,14 @@ class Values(FunctionTest):
             return 1, date(2026, 1, 2)
 
         @self.app.task
-        async def job() -> Any:
-            return await sf.call("pair"), await pair()
+        async def job(is_by_name: bool) -> Any:
+            return await (sf.call("pair") if is_by_name else pair())
 
         self.serve()
-        with self.assertLogs("standfast", "WARNING") as logs:
-            self.assertEqual(self.finish(job.start()), [[1, "2026-01-02"]] * 2)
-        self.assertIn("the output of job contains a date", logs.output[0])
+        self.assertEqual(self.finish(job.start(True)), [1, "2026-01-02"])
+        self.assertIn(
+            "would get this date in its JSON form", self.blocked(job.start(False)).message
+        )
 
     def test_arguments_must_fit_inside_their_containers(self) -> None:
         @self.app.task
@@ -163,10 +164,9 @@ class Values(FunctionTest):
         self.assertEqual(self.finish(self.client.start_plan(plan)), ["a"])
         with self.assertRaisesRegex(sf.ApiError, "/arguments/tags"):
             self.client.start_plan({**plan, "arguments": {"tags": "[true]"}})
-        with self.assertLogs("standfast", "WARNING") as logs:
-            unchecked = {"function": "tagged", "input": {"tags": [True]}, "wait_for_handlers": True}
-            self.finish(self.client.start_plan(unchecked))
-        self.assertIn("tags[0]: expected a string", logs.output[0])
+        unchecked = {"function": "tagged", "input": {"tags": [True]}, "wait_for_handlers": True}
+        blocked = self.blocked(self.client.start_plan(unchecked))
+        self.assertIn("tags[0]: expected a string", blocked.message)
 
     def test_an_effect_keeps_its_receipt_if_the_result_is_refused(self) -> None:
         @self.app.step(effect="irreversible")

@@ -72,7 +72,6 @@ class Handlers(unittest.TestCase):
             Doubler(),
             Doubler().method,
             in_thread,
-            unresolved,
             lambda amount, attempt: double_async(Decimal(amount), attempt),
             lambda amount, factor=2: str(Decimal(amount) * factor),
             lambda: "2.20",
@@ -80,6 +79,7 @@ class Handlers(unittest.TestCase):
         for index, handler in enumerate(handlers):
             with self.subTest(index):
                 self.assertEqual(run_handler(handler, Decimal("1.10")).output, "2.20")
+        self.assertRaisesRegex(ValueError, "outside `if TYPE_CHECKING`", run_handler, unresolved, 1)
 
     def test_several_data_parameters_get_a_clear_error(self) -> None:
         def add(x: int, y: int) -> int:

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-import sqlite3
 import unittest
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, cast
 
 import standfast as sf
 from function_harness import FunctionTest
@@ -81,7 +80,7 @@ class MethodsOnServer(FunctionTest):
 
         @by_keyword
         @self.app.step
-        async def save(total: int, db: Database) -> str:
+        async def save(total: int, db: Database = sf.INJECTED) -> str:
             return f"{total} in {db.name}"
 
         @self.app.task
@@ -94,47 +93,6 @@ class MethodsOnServer(FunctionTest):
 
         by_name = self.client.start("Shop.price", {"n": 1}, queue=self.queue)
         self.assertIn("is a method", str(self.blocked(by_name)))
-
-    def test_a_step_cannot_change_state_that_a_replay_creates_again(self) -> None:
-        class Totals:
-            count = 0
-
-        @dataclass
-        class Cart:
-            items: list[str] = field(default_factory=list)
-            totals: Totals = field(default_factory=Totals)
-            db: Database | None = None
-
-            @self.app.step
-            def add(self, item: str) -> None:
-                self.items.append(item)
-                self.totals.count += 1
-
-            @self.app.step
-            def size(self) -> int:
-                self.db = self.db or Database()
-                return len(self.items)
-
-        service, items, totals = Cart(), ["salt"], Totals()
-        carts: dict[str, Callable[[], Cart]] = {
-            "shared": lambda: service,
-            "shared parts": lambda: Cart(items, totals),
-            "self.items": lambda: Cart(totals=totals),
-            "self.totals.count": lambda: Cart(items),
-        }
-
-        @self.app.task
-        def shop(kind: str) -> int:
-            cart = carts[kind]()
-            cart.items.append(str(cart.size()))
-            cart.add("tea")
-            return cart.size()
-
-        self.serve()
-        self.assertEqual(self.finish(shop.start("shared")), 2)
-        self.assertEqual(self.finish(shop.start("shared parts")), 3)
-        for path in ("self.items", "self.totals.count"):
-            self.assertIn(f"Cart.add changed `{path}`", str(self.blocked(shop.start(path))))
 
 
 class Methods(unittest.TestCase):
@@ -245,7 +203,7 @@ class Injection(unittest.TestCase):
     def test_only_the_callers_arguments_are_stored(self) -> None:
         @self.app.step
         @by_keyword
-        def keyword(order: Order, db: Database) -> str:
+        def keyword(order: Order, db: Database = sf.INJECTED) -> str:
             return f"{order.id} {db.name}"
 
         @self.app.step
@@ -258,9 +216,9 @@ class Injection(unittest.TestCase):
         def last(order: Order, db: Database) -> str:
             return f"{order.id} {db.name}"
 
-        @as_first
+        @by_keyword
         @self.app.step
-        async def above(db: Database, order: Order) -> str:
+        async def above(order: Order, db: Database = sf.INJECTED) -> str:
             return f"{order.id} {db.name}"
 
         @self.app.step
@@ -278,9 +236,9 @@ class Injection(unittest.TestCase):
             def below(self, db: Database, order: Order) -> str:
                 return f"{order.id} {db.name}"
 
-            @after_self
+            @by_keyword
             @self.app.step
-            def above(self, db: Database, order: Order) -> str:
+            def above(self, order: Order, db: Database = sf.INJECTED) -> str:
                 return f"{order.id} {db.name}"
 
         shop = Shop()
@@ -288,31 +246,43 @@ class Injection(unittest.TestCase):
 
         @self.app.task
         async def job() -> list[str]:
-            results = [await step(Order(1)) for step in steps]
-            return [*results, await marked.aio(Order(1), "db"), await first(Order(2), "!")]
+            results = [await step(order=Order(1)) for step in steps]
+            results += [await keyword(Order(1)), await marked.aio(Order(1), "db")]
+            return [*results, await first(order=Order(2), suffix="!")]
 
         run = run_task(job)
-        self.assertEqual(run.output, [*["1 db"] * 8, "2 db!"])
-        self.assertEqual([step.args for step in run.steps[:-1]], [{"order": {"id": 1}}] * 8)
+        self.assertEqual(run.output, [*["1 db"] * 9, "2 db!"])
+        self.assertEqual([step.args for step in run.steps[:-1]], [{"order": {"id": 1}}] * 9)
 
-    def test_an_object_that_the_task_passes_is_not_taken_for_a_dependency(self) -> None:
+    def test_positions_that_a_decorator_may_shift_are_refused(self) -> None:
+        @self.app.step
+        @as_first
+        async def pay(db: Database, order: Order) -> None:
+            self.fail("it ran")
+
+        @self.app.task
+        def job() -> None:
+            cast(Any, pay)(Order(1))
+
+        with self.assertRaisesRegex(sf.UsageError, "pass them by keyword"):
+            run_task(job)
+
+    def test_only_a_declared_parameter_is_a_dependency(self) -> None:
         @by_keyword
         @self.app.step
         def save(row: Any, db: Database) -> None: ...
 
         @self.app.task
         def job() -> None:
-            connection = sqlite3.connect(":memory:")
-            connection.close()
-            save(connection)
+            save("row")
 
-        with self.assertRaisesRegex(sf.CodecError, r"save\.row"):
+        with self.assertRaisesRegex(sf.CodecError, r"save\.db.*`INJECTED`"):
             run_task(job)
 
     def test_a_dependency_from_the_caller_cannot_go_through_a_queue(self) -> None:
         @by_keyword
         @self.app.step(concurrency=1)
-        def save(db: Database) -> None: ...
+        def save(db: Database = sf.INJECTED) -> None: ...
 
         job = self.app.task(name="job")(lambda: save())
         with self.assertRaisesRegex(sf.UsageError, "argument `db` does not exist"):

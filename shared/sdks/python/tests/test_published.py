@@ -144,12 +144,11 @@ class PublishedTest(FunctionTest):
             else:
                 self.addCleanup(publish("a", 1).close)
                 await sleep("1h")
+                self.fail("it waited first")
 
         self.assertRaisesRegex(StepFailed, "cannot be recorded", run_task, wrong, {"how": "step"})
         self.assertRaisesRegex(Permanent, "64 KiB", run_task, wrong, {"how": "size"})
-        with self.assertLogs("standfast") as logs:
-            self.assertRaisesRegex(UsageError, "never awaited", run_task, wrong, {"how": "await"})
-        self.assertIn("publish.a-1", logs.output[0])
+        self.assertRaisesRegex(UsageError, "a-1 was never", run_task, wrong, {"how": "await"})
 
     def test_parallel_callbacks_accept_early_bodies(self) -> None:
         @self.app.step(effect="irreversible")

@@ -163,7 +163,7 @@ class Policy(FunctionTest):
             self.assertEqual((found["effects"], limits), (["idempotent"], {"usd": 1, "tokens": 9}))
             self.assertIn("ends_at", found)
 
-    def test_returning_with_an_unread_signal_warns(self) -> None:
+    def test_a_task_can_return_with_an_unread_signal(self) -> None:
         @self.app.task
         async def careless() -> None:
             late = asyncio.ensure_future(sf.wait_for_signal("note"))
@@ -172,11 +172,10 @@ class Policy(FunctionTest):
 
         self.serve()
         self.suspended(handle := careless.start(), "signal.go-1")
-        with self.assertLogs("standfast", "WARNING") as logs:
+        with self.assertNoLogs("standfast", "WARNING"):
             handle.signal("note")
             handle.signal("go")
             self.finish(handle)
-        self.assertIn("without receiving the signal of signal.note-1", logs.output[0])
 
 
 class Definitions(FunctionTest):

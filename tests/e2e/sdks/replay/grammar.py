@@ -14,6 +14,8 @@ from typing import Any
 
 SIGNALS = ("a", "b")
 HOUR_MS = 3_600_000
+#: Every program whose seed is a multiple of this ends with a construct that is refused.
+REFUSAL_EVERY = 5
 
 #: Constructs that can be left out, for an SDK that lacks them.
 FEATURES = (
@@ -30,6 +32,7 @@ STEPS = ["named", "named", "identical", "lambda", "lambda"]
 STYLES = {
     "async": {
         "step": [*STEPS, *STEPS, "partial", "method", "volatile", "blocking", "to_thread"],
+        "own": ["closure", "variable", "method"],
         "all": ["gather", "settled", "group", "wait", "pool", "queue", *["as_completed"] * 3],
         "race": ["wait", "wait", "as_completed"],
         "timeout": ["timeout", "wait_for", "wait"],
@@ -37,6 +40,7 @@ STYLES = {
     },
     "sync": {
         "step": [*STEPS, "partial", "method", "volatile", "blocking"],
+        "own": ["closure", "variable", "method"],
         "all": ["parallel"],
         "race": ["race"],
     },
@@ -47,6 +51,23 @@ STYLES = {
         "timeout": ["signal"],
         "resume": ["race"],
     },
+}
+
+#: Further leaves of a dialect: `draw` reads the clock and random numbers, and `own` is a closure or
+#: method that changes the task's own data.
+LEAVES = {"async": ["draw", "own"] * 2, "sync": ["draw", "own"] * 2}
+
+#: The constructs that each dialect refuses, with a part of the error.
+_PYTHON_REFUSALS = {
+    "approved-closure": "cannot have an `approval`",
+    "client": "cannot use a client",
+    "decorator": "pass them by keyword",
+    "unstorable-argument": "cannot encode work.ms",
+    "unstorable-change": "cannot be recorded",
+}
+REFUSALS = {
+    "async": _PYTHON_REFUSALS | {"branch": "would end without", "unawaited": "never awaited"},
+    "sync": _PYTHON_REFUSALS | {"thread": "was called from a thread"},
 }
 
 
@@ -95,7 +116,7 @@ class Program:
     seed: int
     #: A key of `STYLES`.
     dialect: str
-    #: `return`, or how the driver ends the task: `cancel` or `deadline`.
+    #: `return`, `refusal`, or how the driver ends the task: `cancel` or `deadline`.
     ending: str
     body: Node
 
@@ -132,6 +153,9 @@ class Generator:
         for signal in SIGNALS:
             if waits := sum(part.waits(signal) for part in parts):
                 parts.append(self.node("drain", style=signal, limit=waits))
+        if (refusals := sorted(REFUSALS.get(self.dialect, ()))) and seed % REFUSAL_EVERY == 0:
+            refused = self.node("refused", style=self.random.choice(refusals))
+            return Program(seed, self.dialect, "refusal", self.node("sequence", [*parts, refused]))
         body = self.node("sequence", [*parts, self.node("gate")])
         if "cleanup" in self.features and self.chance(0.2):
             body = self.node("finally", [body], must_release=True)
@@ -173,7 +197,7 @@ class Generator:
         kinds += ["signal"] * 4 * ("signals" in self.features)
         kinds += ["interruptible"] * ("interruption" in self.features)
         kinds += ["timer"] * ("timers" in self.features)
-        kind = self.random.choice(kinds)
+        kind = self.random.choice(kinds + LEAVES.get(self.dialect, []))
         if kind == "step":
             return self.step(at)
         if kind == "signal":

@@ -10,13 +10,13 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from grammar import Program
+from grammar import REFUSALS, Program
 from oracle import Row, executions, violations
 from program_workers import RETRY, Workers
 from server import Api
 
-STATES = {"return": "completed", "cancel": "cancelled", "deadline": "failed"}
-ENDS = ("blocked", *STATES.values())
+STATES = {"return": "completed", "cancel": "cancelled", "deadline": "failed", "refusal": "blocked"}
+ENDS = tuple(STATES.values())
 
 
 class Run:
@@ -63,7 +63,20 @@ class Run:
                 f"{state if state in ENDS else 'stuck'}: {result.get('error')}; {unsettled}"
             )
             await self.post("stop", {})
+        elif self.program.ending == "refusal":
+            found += await self.judge_refusal()
         return list(dict.fromkeys(found))
+
+    async def judge_refusal(self) -> list[str]:
+        """The program must have stopped at its last construct, and before that had any effect."""
+        style = self.program.body.children[-1].style
+        error = (await self.api.request(f"/tasks/{self.task}/result?wait_ms=0"))["error"]["message"]
+        await self.post("stop", {})
+        found = [f"effect: {it['label']} ran" for it in self.rows if "effect" in str(it["label"])]
+        is_reached = any(row["kind"] == "refusing" for row in self.rows)
+        if not is_reached or REFUSALS[self.program.dialect][style] not in error:
+            found.append(f"refusal: `{style}` ended with {error}")
+        return found
 
     async def state(self) -> str:
         return str((await self.api.request(f"/tasks/{self.task}"))["state"])
@@ -107,6 +120,8 @@ class Run:
 
     async def end(self) -> None:
         """Lets the program end once another process must replay all of it, or cancels it sooner."""
+        if self.program.ending == "refusal":
+            return
         if self.program.ending == "cancel" and self.random.random() < 0.7:
             await self.until(bool)
             await asyncio.sleep(self.random.uniform(0, 1.5))

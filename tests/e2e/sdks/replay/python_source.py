@@ -18,6 +18,18 @@ from standfast.sync import parallel, race
 """
 CANCEL = "task.cancel()"
 
+#: The code of each refused construct. The step of `effect` must never run.
+REFUSED = {
+    "approved-closure": '{await_}run_step("own", lambda: perform(effect, 0), approval=True)',
+    "branch": "asyncio.create_task(much_later(effect))\nreturn",
+    "client": 'app.client.start("child", {{"call": effect, "ms": 0}})',
+    "decorator": "{await_}decorated(effect)",
+    "thread": "in_own_thread(lambda: work_blocking(effect, 0, 'never'))",
+    "unawaited": "work(effect, 0)\nreturn",
+    "unstorable-argument": "{await_}work(effect, object())",
+    "unstorable-change": 'held = []\n{await_}run_step("own", lambda: held.append(object()))',
+}
+
 
 def python_source(program: Program) -> str:
     writer = Writer(program.dialect == "async")
@@ -131,6 +143,37 @@ class Writer:
             f"    t.got({label(node)}, {self.await_}release({label(node)}, {node.ms}))",
         ]
 
+    def write_draw(self, node: Node) -> list[str]:
+        return [f't.note("drew", {label(node)} + draw())']
+
+    def write_own(self, node: Node) -> list[str]:
+        """The oracle checks the result that the step has left in the task's data."""
+        own, work = f"own_{node.site}", f"perform_blocking({label(node)}, {node.ms}, 'never')"
+        match node.style:
+            case "closure":
+                lines = [
+                    f"{own} = []",
+                    f'{self.await_}run_step("own", lambda: {own}.append({work}), retry=RETRY)',
+                ]
+            case "variable":
+                lines = [
+                    f"{own} = None",
+                    "def assign():",
+                    nest(f"nonlocal {own}", f"{own} = [{work}]"),
+                ]
+                lines.append(f'{self.await_}run_step("own", assign, retry=RETRY)')
+            case _:
+                lines = [
+                    f"{own} = []",
+                    f"{self.await_}Notebook({own}).add({label(node)}, {node.ms})",
+                ]
+        return [*lines, f"[result] = {own}", f"t.got({label(node)}, result)"]
+
+    def write_refused(self, node: Node) -> list[str]:
+        code = REFUSED[node.style].format(await_=self.await_)
+        lines = ['effect = f"{at}/effect"', 't.note("refusing", at)', code]
+        return [*lines, f"{self.await_}work(effect, 0)"]
+
     def write_drain(self, node: Node) -> list[str]:
         wait = f'{self.await_}wait_for_signal(t.asks("{node.style}"))'
         return [f"while t.got({label(node)}, {wait})['number'] < {node.limit}:", "    pass"]
@@ -219,7 +262,14 @@ class Writer:
         task = f"task_{node.site}"
         end = f"{task}.cancel()" if node.cancels else f"t.got({label(started)}, await {task})"
         start = f"{task} = asyncio.create_task({self.branch(started)})"
-        return [start, self.statement(other), end]
+        # An exception may not leave the branch behind either.
+        return [
+            start,
+            "try:",
+            nest(self.statement(other), end),
+            "finally:",
+            nest(f"{task}.cancel()"),
+        ]
 
     def write_resume(self, node: Node) -> list[str]:
         wait, other = node.children

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import importlib
 import itertools
 import json
 import os
+import random
 import re
 import secrets
 import threading
 import time
+import uuid as uuids
 from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 from typing import Any
 
-from standfast import App, Permanent, current_attempt
+from standfast import App, Permanent, current_attempt, sleep
+from standfast._functions.clock import unrecorded
 
 SETTINGS = json.loads(os.environ["PROGRAM_SETTINGS"])
 RETRY: Any = SETTINGS["retry"]
@@ -26,7 +32,8 @@ _boundaries = itertools.count(1)
 
 
 def _write(kind: str, label: str | None, **fields: Any) -> None:
-    row = {"kind": kind, "label": label, "pid": os.getpid(), "ms": time.time() * 1000, **fields}
+    with unrecorded():
+        row = {"kind": kind, "label": label, "pid": os.getpid(), "ms": time.time() * 1000, **fields}
     os.write(_ledger, f"{json.dumps(row, default=str)}\n".encode())
 
 
@@ -43,7 +50,8 @@ class Trace:
     """Writes down what one execution of a program observes."""
 
     def __init__(self, run: str) -> None:
-        self.run, self.anyone, self.execution = run, f"{run}/anyone", secrets.token_hex(6)
+        with unrecorded():
+            self.run, self.anyone, self.execution = run, f"{run}/anyone", secrets.token_hex(6)
 
     def note(self, kind: str, label: str | None, value: Any = None) -> None:
         _write(kind, label, run=self.run, execution=self.execution, value=value)
@@ -102,7 +110,8 @@ class Job:
 
 def volatile(call: str, ms: int, fails: str) -> Callable[[], Awaitable[str]]:
     """Returns a closure that captures a value which differs on replay, such as a start time."""
-    began = time.monotonic()
+    with unrecorded():
+        began = time.monotonic()
     return lambda: perform(call, ms if began else 0, fails)
 
 
@@ -115,6 +124,40 @@ work = _step("work")
 talk = _step("talk", "interruption", interruptible=True)
 release = _step("release", "cleanup", cleanup=True)
 work_blocking = app.step(name="work_blocking", retry=RETRY)(perform_blocking)
+
+
+class Notebook:
+    def __init__(self, results: list[str]) -> None:
+        self.results, self.requests = results, 0
+
+    @app.step(retry=RETRY)
+    async def add(self, call: str, ms: int) -> None:
+        self.requests += 1
+        self.results.append(await perform(call, ms))
+
+
+def draw() -> str:
+    return f" {datetime.now()} {time.monotonic()} {random.random()} {uuids.uuid4()}"
+
+
+def _with_connection(function: Callable[..., Any]) -> Callable[..., Any]:
+    return functools.wraps(function)(lambda *args, **kwargs: function(None, *args, **kwargs))
+
+
+@app.step
+@_with_connection
+def decorated(connection: Any, call: str) -> str:
+    return perform_blocking(call, 0, "never")
+
+
+async def much_later(call: str) -> None:
+    await sleep("1h")
+    await work(call, 0)
+
+
+def in_own_thread(function: Callable[[], Any]) -> None:
+    with ThreadPoolExecutor() as pool:
+        pool.submit(function).result()
 
 
 async def limited(room: asyncio.Semaphore, make: Callable[[str], Awaitable[Any]], at: str) -> Any:

@@ -6,15 +6,15 @@ import contextlib
 import functools
 import inspect
 import re
-import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextvars import Context
 from inspect import Parameter, Signature
-from types import FrameType, MappingProxyType
+from types import CellType, FunctionType, MappingProxyType
 from typing import Any, get_args, get_origin
 
 from ._codec import Channel, decode, pack
-from ._codec.annotations import resolve
+from ._codec.annotations import Unresolved, resolve
+from ._codec.classes import local_classes
 from .errors import Permanent
 
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
@@ -35,6 +35,9 @@ class Handler:
     step_defaults: dict[str, Any] | None = None
     #: The context to run in, instead of the worker's.
     context: Context | None = None
+    #: For a closure or method, the code whose changes to its task's data are recorded, and how.
+    own_code: Any = None
+    recording: Any = None
     #: The app's middleware, outermost first.
     middleware: Sequence[Callable[[Any], Any]] = ()
     #: The parameters whose default is `INJECTED`.
@@ -113,7 +116,7 @@ class Handler:
         if self._input and self._attempt and isinstance(value, dict):
             if self._input.name in value and self._attempt.name in value and self._is_suspect():
                 raise Permanent(self._usage())
-        given = decode(value, self.input_type, "input", Channel.EXTERNAL, may_guess=True)
+        given = decode(value, self.input_type, "input", Channel.EXTERNAL)
         arguments = (given, attempt)[: self._count]
         keywords = {self._keyword: attempt} if self._keyword else {}
         return functools.partial(self.function, *arguments, **keywords)
@@ -200,10 +203,18 @@ def _signature(function: Any) -> Signature:
 
 
 def _closure(function: Any) -> dict[str, Any]:
-    try:
-        return dict(inspect.getclosurevars(function).nonlocals)
-    except (TypeError, ValueError):
+    found = {}
+    for name, cell in cells_of(getattr(function, "__func__", function)).items():
+        with contextlib.suppress(ValueError):  # The variable is not assigned yet.
+            found[name] = cell.cell_contents
+    return found
+
+
+def cells_of(function: Any) -> dict[str, CellType]:
+    """Returns the variables that a function shares with those around it."""
+    if type(function) is not FunctionType:
         return {}
+    return dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
 
 
 def _undecorated(function: Any, depth: int = 8) -> Any:
@@ -217,26 +228,20 @@ def _undecorated(function: Any, depth: int = 8) -> Any:
 
 
 def _local_types(function: Any) -> dict[str, Any]:
-    """Returns the variables of enclosing functions that string annotations name.
+    """Returns the classes of enclosing functions, if a string annotation needs them.
 
-    They are not in the closure, and so are reachable only while those functions run.
+    They are not in the closure. Each call of such a function defines them again, so this has to be
+    asked while the latest are the right ones.
     """
     if "<locals>" not in getattr(function, "__qualname__", ""):
         return {}
     try:
-        names = set(re.findall(r"\w+", str(list(function.__annotations__.values()))))
-        code = function.__code__
+        annotations = list(function.__annotations__.values())
     except (AttributeError, NameError):
         return {}
-    found: dict[str, Any] = {}
-    frame: FrameType | None = sys._getframe()
-    while frame and names:
-        if any(constant is code for constant in frame.f_code.co_consts):
-            if frame.f_locals is not frame.f_globals:
-                found = {k: frame.f_locals[k] for k in names if k in frame.f_locals} | found
-            code = frame.f_code
-        frame = frame.f_back
-    return found
+    if not any(isinstance(resolve_annotation(it, function), Unresolved) for it in annotations):
+        return {}
+    return local_classes(function.__module__, function.__qualname__)
 
 
 def resolve_annotation(

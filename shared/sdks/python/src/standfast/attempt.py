@@ -10,6 +10,7 @@ import inspect
 import os
 import re
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextvars import Context
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, TypeVar, cast
@@ -171,7 +172,8 @@ class _BaseAttempt:
         if loop.is_closed():
             work.close()
             raise AttemptEnded("the worker has stopped")
-        return asyncio.run_coroutine_threadsafe(work, loop)
+        # In the caller's context, the request could get the clock of its task.
+        return Context().run(asyncio.run_coroutine_threadsafe, work, loop)
 
     async def _download(self, step: str, name: str) -> bytes:
         for artifact in self.inputs:
@@ -372,7 +374,7 @@ def _receipt(returned: Returned, annotation: Any) -> Any:
         raise returned.error
     # An operator may confirm an effect without a receipt.
     if returned.stored and returned.value is not None:
-        return decode(returned.value, annotation, "receipt", may_guess=True)
+        return decode(returned.value, annotation, "receipt")
     return returned.value
 
 

@@ -54,7 +54,7 @@ class _Callback:
         fields = {"name": CALLBACK_SIGNAL, **self._fields}
         step = {"uses": "signal", "with": fields, "args": {"key": self._key}}
         call = Call("callback", "callback:wait", None, step, external_decoder(self._result_type))
-        call.id = id
+        call.lasts(fields.get("expires")).id = id
         try:
             return Returned(await execution.perform(call))
         except Exception as error:

@@ -39,7 +39,6 @@ from ._floor import overridden
 from ._functions.binding import NO_INSTANCE, DefinedStep, variable_of
 from ._functions.calls import Call
 from ._functions.context import execution_for, make
-from ._functions.decorators import wrapper_frame
 from ._functions.defaults import check_defaults
 from ._functions.execution import Execution
 from ._functions.handlers import StepHandler
@@ -141,14 +140,14 @@ class Step(_Definition[P, R]):
     A method can have an `approval` only if its instance is a global variable of its own module or
     of the task's. The approval then covers that variable's name.
 
-    A step fails if it changes the data of an instance that the task created, because a replay skips
-    the step and would lose the change. Return the value, and assign it in the task. Objects at
-    module level can change.
+    A replay skips the step, so its changes to an instance that the task has created are stored with
+    its result, and restored. A change that cannot be stored fails the step. Objects at module level
+    are the worker's, and are neither stored nor restored.
 
     **Other decorators.** A decorator below `@app.step` runs with each attempt, so put transactions
-    there. One above it is part of the task's code. If that one adds an object such as a connection,
-    the object is not stored, so the call has the limits of a method and no `approval`. Data that it
-    adds is stored like any argument, unless the parameter's default is `INJECTED`.
+    there. One above it is part of the task's code, so what it adds is stored like any argument.
+    Give a parameter that a decorator supplies the default `INJECTED`. It is then not stored, and if
+    it comes from above, the call has the limits of a method and no `approval`.
 
     **Calls outside a task.** A step with `approval`, `effect`, `concurrency` or `rate` raises
     `UsageError` there. Any other step is a plain function call. Tests can call `step.function(…)`.
@@ -216,10 +215,9 @@ class Step(_Definition[P, R]):
     def _split(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Json, Json]:
         try:
             return self._handler.split(args, kwargs)
-        except CodecError:
-            if (wrapper := wrapper_frame(self)) is None:
-                raise
-        return self._handler.split(args, kwargs, wrapper)
+        except CodecError as error:
+            error.args = (f"{error}. For a connection or the like, make the default `INJECTED`",)
+            raise
 
     def _call(self, args: Json, dependencies: Mapping[str, Any] | None = None) -> Call:
         step = {"uses": self.name, "args": args, **call_encoding(), **self._fields}
@@ -347,12 +345,18 @@ class Task(_Definition[P, R]):
     kinds of step. For `def` tasks, see `standfast.sync`.
 
     **Concurrency.** `gather`, `wait`, `as_completed`, `TaskGroup`, `shield`, locks, queues,
-    `to_thread`, `run_in_executor` and anyio work in any nesting, also on uvloop. It is an error to
-    return without ever awaiting a call, or an asyncio task that wraps a call with an approval.
+    `to_thread`, `run_in_executor` and anyio work in any nesting, also on uvloop. When the task
+    returns, each asyncio task that it has created must have finished, been cancelled or lost a
+    race. Only one that waits for a signal, or for a lock, event or queue of the task, can be left.
 
     Iterate over lists rather than sets, because a set of strings has a different order in each
-    process. A replay still recognizes parallel branches by their arguments and captured values, but
+    process. A replay still recognizes parallel calls by their arguments and captured values, but
     closures that run in sequence or behind a semaphore block the task with `replay_mismatch`.
+
+    **Time and randomness.** In the task's own code, `time`, `datetime` and `loop.time()` read the
+    time at which its last result was recorded, plus the timers that have fired since. `random`,
+    `uuid`, `secrets` and `os.urandom` follow from a stored seed and that result, so create
+    credentials in a step. Steps and log records have the real time and real random numbers.
 
     **Timeouts.** `asyncio.timeout`, `wait_for`, `asyncio.sleep` and other timers keep their
     deadlines across restarts. A timer's start is stored with the task's next call or suspension,
@@ -360,9 +364,9 @@ class Task(_Definition[P, R]):
     before that, the timer starts again: it fires late rather than early. A task keeps its worker
     slot for a timer that is due within a second.
 
-    A replay recognizes a timer by its duration and its order in its branch, and a timer that a
-    deployment adds starts at that deployment. One that replaces a recorded timer can take over its
-    deadline if the durations are equal or the task was suspended under it.
+    A replay recognizes a timer by its duration and its order in its branch. One that a deployment
+    adds starts at that deployment, and one that it removes is cancelled. Another duration is a
+    `replay_mismatch`.
 
     A timer appears among the steps only if the task is suspended while it runs (`asyncio.timer-1`),
     or if it fires or no call can carry its start (`asyncio.events-1`).
@@ -378,7 +382,7 @@ class Task(_Definition[P, R]):
 
     **Locks that tasks share.** A module-level lock or semaphore of asyncio, anyio or `threading`
     limits only the tasks that are in memory. If a task has waited for one for 10 seconds (1 second
-    on a full worker), the worker logs a warning and discards its suspended tasks, which releases
+    on a full worker), the worker discards its suspended tasks, which releases
     their locks. For a limit that holds across waits and workers, use `concurrency`.
     """
 

@@ -22,6 +22,7 @@ from ._client.plans import FUNCTION_OPTIONS, NO_INPUT, business_key, duration_fi
 from ._codec import clip, encode, pack
 from ._functions.acceptance import proposals
 from ._functions.calls import Call
+from ._functions.clock import unrecorded
 from ._functions.context import dispatch, execution_for, make, scopes
 from ._functions.handlers import ClosureHandler, InlineHandler
 from ._functions.identity import valid_name
@@ -53,7 +54,8 @@ def _value(name: str, value: Any, convert: Callable[[Any], Any], **fields: Any) 
 
 
 def _timer(fields: Json) -> Pending[None]:
-    return _make(Call("sleep", "timer", None, {"uses": "timer", "with": fields}, lambda _: None))
+    timer = Call("sleep", "timer", None, {"uses": "timer", "with": fields}, lambda _: None)
+    return _make(timer.lasts(fields.get("for") or fields["until"]))
 
 
 def _literal(name: str, text: str) -> str:
@@ -98,13 +100,14 @@ def wait_for_signal(
     another signal. Racing waits receive signals in the order in which they were sent.
 
     A coroutine that receives a signal and returns `None` or a `bool` has consumed it. If it returns
-    anything else, the signal is consumed only once you read that result. A task that returns with
-    an unread signal logs a warning, and `continue_as_new` passes such signals on.
+    anything else, the signal is consumed only once you read that result. `continue_as_new` passes
+    unread signals on.
     """
     fields = {"name": _literal("name", name), **_wait_fields(timeout, by)}
     key = encode(key, "key")
     step = {"uses": "signal", "with": fields, **({} if key is None else {"args": {"key": key}})}
-    return _make(Call(f"signal.{name}", f"signal:{name}", key, step, external_decoder(result_type)))
+    wait = Call(f"signal.{name}", f"signal:{name}", key, step, external_decoder(result_type))
+    return _make(wait.lasts(fields.get("expires")))
 
 
 def callback(
@@ -180,7 +183,8 @@ def request_input(
     }
     fields = {"says": question, **_wait_fields(timeout, by)}
     step = encode({"uses": "input", "with": fields, "args": args}, "request_input")
-    return _make(Call("input", "input", question, step, external_decoder(result_type)))
+    wait = Call("input", "input", question, step, external_decoder(result_type))
+    return _make(wait.lasts(fields.get("expires")))
 
 
 def new_messages() -> Pending[list[Any]]:
@@ -272,6 +276,8 @@ def run_step(
     The result is decoded as `result_type` or the closure's return annotation. The values that it
     captures are not stored, so it cannot have an `approval`: use `@app.step` for that. With an
     `effect`, it is held for an operator wherever Standfast would have to compare its request.
+
+    Its changes to the task's variables are stored with its result, and restored in a replay.
     """
     if not callable(closure):
         raise UsageError('`run_step` takes a function: run_step("name", lambda: work(…))')
@@ -310,17 +316,23 @@ def call(
 
 def now() -> Pending[datetime]:
     """Returns the current time in UTC. A replay returns the same value."""
-    return _make(_value("now", datetime.now(timezone.utc).isoformat(), external_decoder(datetime)))
+    with unrecorded():
+        time = datetime.now(timezone.utc).isoformat()
+    return _make(_value("now", time, external_decoder(datetime)))
 
 
 def random() -> Pending[float]:
     """Returns a random number in [0, 1). A replay returns the same value."""
-    return _make(_value("random", SystemRandom().random(), float))
+    with unrecorded():
+        number = SystemRandom().random()
+    return _make(_value("random", number, float))
 
 
 def uuid() -> Pending[UUID]:
     """Returns a random UUID. A replay returns the same value."""
-    return _make(_value("uuid", str(uuid4()), UUID))
+    with unrecorded():
+        id = str(uuid4())
+    return _make(_value("uuid", id, UUID))
 
 
 def patched(name: str) -> Pending[bool]:

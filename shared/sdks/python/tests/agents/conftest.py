@@ -20,15 +20,13 @@ from unittest import mock
 import pytest
 
 from frameworks import FRAMEWORKS, RunAgent, Spec, Tool
-from harness import SHORT_CLAIM, SLOWDOWN, Server
+from harness import SHORT_CLAIM, Server
 from scripted_model import ScriptedModel
 from standfast import Client
-from standfast._functions import streams
 from world import World
 
 os.environ["OPENAI_AGENTS_DISABLE_TRACING"] = "1"
 os.environ["DO_NOT_TRACK"] = "1"  # Pydantic AI would check for a newer version.
-streams.UNRECORDED_SECONDS *= SLOWDOWN
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -4,19 +4,16 @@ import asyncio
 import threading
 from typing import Any
 
-import httpx
 import pytest
 from test_contexts import Cart, use
 
 from harness import PATIENCE_SECONDS
 from standfast import App, StepFailed, current_attempt
-from standfast._agents import closures
 from standfast.testing import crash_test, run_task
 from world import World
 
 
-@pytest.mark.parametrize("limit", ["ITEMS_MAX", "OBJECTS_MAX"])
-def test_variables_beyond_the_search_limits_are_restored(limit: str, monkeypatch: Any) -> None:
+def test_the_variables_of_a_function_in_a_large_container_are_restored() -> None:
     async def main() -> int:
         price = 100
 
@@ -24,30 +21,12 @@ def test_variables_beyond_the_search_limits_are_restored(limit: str, monkeypatch
             nonlocal price
             price -= 20
 
-        actions: Any = [*([n] for n in range(20)), [discount]]
+        actions: Any = [*([n] for n in range(2000)), [discount]]
         await use("act", None, lambda _: actions[-1][0]())
         await use("pause", None, str)
         return price
 
-    monkeypatch.setattr(closures, limit, 10)
-    monkeypatch.setattr(closures, "_in_large_containers", {})
     assert crash_test(App().task(main)).output == 80
-
-
-@pytest.mark.parametrize("setting", ["headers", "cookies"])
-def test_a_changed_setting_of_a_client_is_a_warning(setting: str, caplog: Any) -> None:
-    def log_in(context: Any) -> None:
-        getattr(context[setting], setting)["authorization"] = "new-secret"
-
-    async def main() -> None:
-        with httpx.Client(verify=False, headers={"authorization": "old"}) as client:
-            await use("look", {setting: client}, str)
-            assert not caplog.text
-            await use("log_in", {setting: client}, log_in)
-
-    run_task(App().task(main))
-    assert "(a Client) has changed" in caplog.text
-    assert "new-secret" not in caplog.text
 
 
 def test_a_threads_change_during_the_tasks_code_is_not_repeated(world: World) -> None:

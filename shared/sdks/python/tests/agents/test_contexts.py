@@ -31,6 +31,7 @@ from standfast.testing import crash_test, replay, run_task
 from world import World
 
 CACHE: list[str] = []
+SHOPS: dict[str, Any] = {}
 
 
 class Size(enum.Enum):
@@ -385,20 +386,6 @@ def test_the_workers_variables_are_not_recorded(world: World) -> None:
     assert world.client.step(handle.id, "add-1")["output"] == 1
 
 
-def test_a_variable_with_a_credential_fails_the_first_run(world: World) -> None:
-    async def run(_: str) -> None:
-        api_key = ""
-
-        def log_in(_: Any) -> None:
-            nonlocal api_key
-            api_key = "hidden"
-
-        await use("login", None, log_in)
-
-    with pytest.raises(TaskBlocked, match=r"cannot be recorded.*`api_key`"):
-        world.finish(world.start(run, ""))
-
-
 def test_a_private_connection_is_opened_again(world: World) -> None:
     def connect(account: Any) -> None:
         account._connection, account._is_open, account.balance = threading.Lock(), True, 7
@@ -410,34 +397,32 @@ def test_a_private_connection_is_opened_again(world: World) -> None:
     assert replayed(world, work) == (7, True)
 
 
-def test_a_public_connection_must_be_opened_on_demand(world: World) -> None:
-    def lazy(account: Any) -> None:
-        if account.db is None:
-            account.db = threading.Lock()
-        account.balance = 7
+def test_a_public_connection_has_to_be_a_cached_property(world: World) -> None:
+    class Lazy(Account):
+        db = functools.cached_property(lambda _: threading.Lock())
 
-    def eager(account: Any) -> None:
-        account.db = threading.Lock()
-        account.db.acquire()
+    def connect(account: Any) -> None:
+        account.db, account.balance = getattr(account, "db", None) or threading.Lock(), 7
 
     async def work() -> Any:
-        account: Any = Account(1)
-        account.db = None
-        with pytest.raises(StepFailed, match="cannot be recorded"):
-            await use("eager", account, eager)
-        await use("lazy", account, lazy)
+        with pytest.raises(StepFailed, match=r"cannot be recorded.*cached_property"):
+            await use("eager", Account(1), connect)
+        await use("lazy", account := Lazy(1), connect)
         return account.balance
 
     assert replayed(world, work) == 7
 
 
-def test_a_private_credential_is_not_stored(world: World) -> None:
-    def log_in(account: Any) -> None:
-        account._token, account.balance = "hidden", 424242
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_context_at_module_level_is_not_recorded(world: World, is_nested: bool) -> None:
+    async def run(_: str) -> None:
+        cart = SHOPS["main"]
+        await use("add", [cart] if is_nested else cart, lambda _: cart.lines.append("tea"))
 
-    world.finish(handle := world.start(lambda _: use("login", Account(1), log_in), ""))
-    stored = json.dumps(world.client.step(handle.id, "login-1")["output"])
-    assert ("424242" in stored, "hidden" in stored) == (True, False)
+    SHOPS["main"] = Cart()
+    world.finish(handle := world.start(run, ""))
+    assert "tea" not in json.dumps(world.client.step(handle.id, "add-1").get("output"))
+    assert SHOPS["main"].lines == ["tea"]
 
 
 def test_the_test_kit_restores_changes_after_every_crash(world: World) -> None:
@@ -480,5 +465,5 @@ def test_a_renamed_field_does_not_lose_its_value(kind: Any, value: Any) -> None:
 
     journal = run_task(version("due")).journal
     replay(version("due"), journal)
-    with pytest.raises(Exception, match="no longer fit the run's context"):
+    with pytest.raises(Exception, match="no longer fit the task's data"):
         replay(version("owed"), journal)

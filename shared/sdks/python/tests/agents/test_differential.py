@@ -1,5 +1,6 @@
 """The differential harness finds each kind of difference."""
 
+import contextlib
 from typing import Any
 
 from differential import Case, Env, compare
@@ -32,15 +33,15 @@ async def events(env: Env) -> None:
 
 
 async def output(env: Env) -> Any:
-    kinds: list[Any] = [list]
-    await step(env, lambda: kinds.append(tuple))
-    return kinds[-1]("ab")
+    live: Any = contextlib.ExitStack()  # No replay restores the state of a library's object.
+    await step(env, lambda: setattr(live, "kind", tuple))
+    return getattr(live, "kind", list)("ab")
 
 
 async def raised(env: Env) -> None:
-    kinds: list[Any] = [LookupError]
-    await step(env, lambda: kinds.append(KeyError))
-    raise kinds[-1]
+    live: Any = contextlib.ExitStack()
+    await step(env, lambda: setattr(live, "kind", KeyError))
+    raise getattr(live, "kind", LookupError)
 
 
 def test_only_the_killed_run_shows_what_a_replay_loses_or_repeats() -> None:

@@ -141,19 +141,6 @@ def test_a_turn_that_fails_after_a_caught_error_keeps_its_tool_results(chat: Cha
     assert chat.kept() == [chat.prompt, "call", "refunded"]
 
 
-def test_a_turn_that_handles_an_error_is_told_of_missing_calls(chat: Chat, caplog: Any) -> None:
-    world = chat.world
-
-    @world.app.conversation(name=f"chat-{world.queue}")
-    async def talk(history: list[Any], message: str) -> None:
-        with contextlib.suppress(Exception):
-            await chat.run(history, message)
-
-    world.serve()
-    world.finish(talk.send("k", world.model.script(REFUND, Failure(401))).task(PATIENCE_SECONDS))
-    assert "the state lacks the calls of refund" in caplog.text
-
-
 @pytest.mark.parametrize("ending", ["Draft", Failure(401)], ids=["unsaved", "failed"])
 def test_a_second_run_keeps_the_calls_of_the_first(world: World, chat: Chat, ending: Any) -> None:
     second = world.model.script(REFUND, Failure(401))

@@ -13,8 +13,8 @@ import pytest
 from test_contexts import use
 
 from standfast import StepFailed
-from standfast._agents.objects import Reader, Writer
 from standfast._codec import frames
+from standfast._own_data.objects import Reader, Writer
 from standfast.errors import CodecError
 from standfast.testing import crash_test, run_task
 from world import World

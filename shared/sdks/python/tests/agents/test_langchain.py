@@ -265,14 +265,6 @@ def test_a_receipt_is_reused_only_for_its_price(world: World, name: str) -> None
     assert ([it["hold"]["step"] for it in held], paid) == ([f"{name}-1"], [80])
 
 
-def test_a_stream_without_usage_warns_once(world: World, caplog: pytest.LogCaptureFixture) -> None:
-    model = chat_model(world.model.url, streaming=True)
-    model.stream_usage = False
-    prompt = world.model.script(REFUND, results)
-    world.finish(world.start(asking(create_agent(model, [refund])), prompt))
-    assert caplog.text.count("`stream_usage=True`") == 1
-
-
 def test_a_retry_continues_after_a_failed_model_call_and_a_failed_node(world: World) -> None:
     replies, problems, chat = [Failure(400), "Done"], [KeyError("order")], chatting(world)
 
@@ -518,9 +510,7 @@ def test_a_stopping_worker_finishes_a_node(world: World) -> None:
 
 
 @pytest.mark.parametrize("cache_size", [0, 1])
-def test_a_budget_hold_repeats_a_node_only_with_a_warning(
-    world: World, caplog: pytest.LogCaptureFixture, cache_size: int
-) -> None:
+def test_a_budget_hold_repeats_a_node_only_after_an_eviction(world: World, cache_size: int) -> None:
     starts: list[int] = []
     graph = graph_of(MessagesState, counting(world, starts))
     task = world.task(asking(graph), lease={"limits": {"output_tokens": 8000}})
@@ -530,7 +520,7 @@ def test_a_budget_hold_repeats_a_node_only_with_a_warning(
     until("the suspension", lambda: world.client.step(handle.id, "main")["state"] != "running")
     world.answer(handle, "limit", "grant")
     assert world.finish(handle) == "Done"
-    assert caplog.text.count("a-1 was unfinished") == len(starts) - 1 == 1 - cache_size
+    assert len(starts) - 1 == 1 - cache_size
 
 
 def test_interrupts_keep_their_order_and_ids_in_a_replay(world: World) -> None:

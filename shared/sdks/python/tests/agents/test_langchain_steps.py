@@ -58,7 +58,7 @@ def test_embeddings_count_unless_the_step_has_its_own_cost(world: World, own: st
         assert spent["tokens"] == 1000
 
 
-def test_an_unknown_price_does_not_fail_a_step(world: World) -> None:
+def test_an_unknown_price_fails_a_step_under_a_dollar_limit(world: World) -> None:
     model, _ = embeddings(world)
     model.model = "unlisted"
 
@@ -66,7 +66,8 @@ def test_an_unknown_price_does_not_fail_a_step(world: World) -> None:
     async def embed(text: str) -> None:
         await model.aembed_documents(chunk_size=1, texts=iter([text]))
 
-    assert cost(world, embed, "pizza")["tokens"] == 2
+    with pytest.raises(Exception, match=r"`unlisted` has no known price.*set_price"):
+        cost(world, embed, "pizza")
 
 
 def test_a_loop_in_a_step_stops_at_the_budget(world: World) -> None:

@@ -76,7 +76,11 @@ def test_only_a_branch_needs_the_option_and_only_once(age: int) -> None:
 @pytest.mark.parametrize("is_nested", [False, True])
 def test_another_task_notices_a_branch_made_outside_a_task(world: World, is_nested: bool) -> None:
     graph = (nested if is_nested else shop)(paid := list[int]())
-    main = world.task(lambda it: graph.ainvoke(YES if it else {"notes": ["pay"]}, THREAD))
+
+    async def invoke(is_resumed: str) -> None:
+        await graph.ainvoke(YES if is_resumed else {"notes": ["pay"]}, THREAD)
+
+    main = world.task(invoke)
     world.serve()
     world.finish(first := main.start(""))
     line = graph.get_state(THREAD).tasks[0].state if is_nested else THREAD

@@ -284,13 +284,13 @@ def test_a_replay_fills_an_indexed_store_without_new_steps(world: World) -> None
     assert (world.finish(handle), world.spent(handle)["tokens"]) == (["yes", 1], 4)
 
 
-def test_local_embeddings_only_warn(world: World, caplog: pytest.LogCaptureFixture) -> None:
+def test_local_embeddings_are_not_counted(world: World) -> None:
     graph = graph_of(Notes, lambda _: FakeEmbeddings(size=1).embed_documents([]) or None)
-    run_task(world.task(lambda _: graph.ainvoke({}), lease={"limits": {"usd": 1}}), {"prompt": ""})
-    assert "does not count FakeEmbeddings" in caplog.text
+    task = world.task(lambda _: graph.ainvoke({}), lease={"limits": {"usd": 1}})
+    assert not run_task(task, {"prompt": ""}).cost.get("usd")
 
 
-def test_only_a_bypassed_budget_is_refused_without_the_adapter(world: World) -> None:
+def test_a_model_in_the_task_is_refused_without_the_adapter(world: World) -> None:
     in_the_task, in_a_step, without_a_budget = plain_langchain.define(world.app)
     refused, handle = [*map(in_the_task.start, ("model", "graph"))], without_a_budget.start()
     with world.python(plain_langchain.__file__, world.queue):
@@ -298,10 +298,7 @@ def test_only_a_bypassed_budget_is_refused_without_the_adapter(world: World) -> 
             assert "FakeListChatModel would bypass" in world.hold(it, "failures")["hold"]["message"]
         assert world.finish(metered := in_a_step.start()) == "Hi"
         assert world.spent(metered)["tokens"] == 3
-        world.hold(handle, "input")
-        world.suspended(handle)
-        world.answer(handle, "input", "respond", input="Ana")
-        assert world.finish(handle) == "Hi Ana"
+        assert "each replay would call" in world.hold(handle, "failures")["hold"]["message"]
 
 
 def correct(world: World, handle: Any, step: str, output: Any) -> None:

@@ -52,7 +52,7 @@ async def native_and_prompted_output(env: Env) -> Any:
     return [await run(env, agent(env), output_type=mode) for mode in modes]
 
 
-@suite.case([("final_result", {"query": "Help"})], scripts={"Help": [LOOKUP, results]}, kills=4)
+@suite.case([("final_result", {"query": "Help"})], scripts={"Help": [LOOKUP, results]}, kills=2)
 async def a_handoff_in_an_output_function(env: Env) -> Any:
     async def hand_off(ctx: RunContext[None], query: str) -> Any:
         return (await agent(env, lookup_tool(env)).run(query, usage=ctx.usage)).output

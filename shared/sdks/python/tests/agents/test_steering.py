@@ -196,17 +196,6 @@ def test_an_unsaved_history_fails_the_first_turn(world: World, framework: Framew
         run_task(framework.chat(turn), {"message": world.model.script("Done")})
 
 
-def test_a_dropped_message_is_logged(
-    world: World, framework: Framework, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def turn(history: Any, message: str) -> None:
-        await framework.run(history, message)
-        del history[:-1]
-
-    run_task(framework.chat(turn), {"message": "Hello"}, messages=[world.model.script("Done")])
-    assert "lacks a steering message" in caplog.text
-
-
 def test_structured_messages_need_a_conversion(world: World, framework: Framework) -> None:
     options: dict[str, Any] = {}
 

@@ -1,11 +1,10 @@
-"""A guardrail reads a model's stream, and stops it."""
+"""A guardrail that reads a model's stream is awaited, runs in a step, or is refused."""
 
 import asyncio
 import contextlib
-import itertools
 import threading
 from collections.abc import AsyncIterator, Callable
-from types import SimpleNamespace
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import agents
@@ -13,21 +12,19 @@ import openai
 import pydantic_ai
 import pytest
 from langchain_core.output_parsers import StrOutputParser
-from langchain_core.tools import tool
 from langchain_openai import ChatOpenAI
 from langgraph.config import get_stream_writer
 
 from frameworks import MODEL, openai_model, pydantic_model
 from scripted_model import Answer
-from standfast import App, run_step, sleep, sync, wait_for_signal
-from standfast._functions import streams
+from standfast import App, UsageError, run_step, sleep, sync
 from standfast.httpx import async_model_client
 from standfast.langchain import create_agent
 from standfast.langgraph import START, MessagesState, StateGraph, durable
 from standfast.testing import crash_test, replay, run_task
 from world import World
 
-WORDS = 200
+WORDS = 50
 CHECKED = 30
 """The event at which a reader starts its check."""
 
@@ -117,10 +114,64 @@ def task_of(body: Callable[[], Any], app: App | None = None) -> Any:
 
 
 @pytest.mark.parametrize("stream", STREAMS)
-@pytest.mark.parametrize("mode", ["flag", "polled", "awaited"])
-def test_a_check_stops_the_stream_also_after_a_crash(story: Any, stream: Any, mode: str) -> None:
-    task = task_of(lambda: read(stream(*story), two_steps, mode))
-    assert crash_test(task).output == CHECKED + (mode != "awaited")
+def test_an_awaited_check_stops_the_stream_also_after_a_crash(story: Any, stream: Any) -> None:
+    task = task_of(lambda: read(stream(*story), two_steps, "awaited"))
+    assert crash_test(task).output == CHECKED
+
+
+def debounced(url: str, prompt: str) -> Any:
+    return from_pydantic_ai(url, prompt, debounce=0.1)
+
+
+def refused_before_sending(read_reply: Callable[[], Any]) -> None:
+    sent = threading.Event()
+
+    async def main() -> None:
+        await read_reply()
+        await run_step("send", sent.set)
+
+    with pytest.raises(UsageError, match="await the check before you use the reply"):
+        run_task(task_of(main))
+    assert not sent.is_set()
+
+
+@pytest.mark.parametrize("stream", STREAMS)
+@pytest.mark.parametrize("mode", ["flag", "polled"])
+def test_a_check_in_the_background_is_refused(story: Any, stream: Any, mode: str) -> None:
+    refused_before_sending(lambda: read(stream(*story), lambda: sleep(60), mode))
+
+
+@pytest.mark.parametrize("kind", ["steps", "sleep", "thread", "child"])
+def test_any_work_counts_as_a_check(story: Any, kind: str) -> None:
+    ended, pool = threading.Event(), ThreadPoolExecutor()
+    checks: dict[str, Any] = {
+        "steps": two_steps,
+        "sleep": lambda: asyncio.sleep(60),
+        "thread": lambda: asyncio.get_running_loop().run_in_executor(pool, ended.wait),
+        "child": App().task(name="judge")(two_steps),
+    }
+    try:
+        refused_before_sending(lambda: read(from_client(*story), checks[kind]))
+    finally:
+        ended.set()
+        pool.shutdown()
+
+
+@pytest.mark.parametrize("stream", [debounced, from_client])
+def test_an_earlier_checker_cannot_be_cancelled_after_the_stream(story: Any, stream: Any) -> None:
+    async def read_reply() -> None:
+        deltas = asyncio.Queue[Any]()
+
+        async def checker() -> None:
+            while await deltas.get():
+                await two_steps()
+
+        checking = asyncio.create_task(checker())
+        async for delta in stream(*story):
+            deltas.put_nowait(delta)
+        checking.cancel()
+
+    refused_before_sending(read_reply)
 
 
 @pytest.mark.parametrize("stream", STREAMS)
@@ -144,79 +195,37 @@ def test_a_model_checks_a_child_task_s_stream(world: World, story: Any, stream: 
 
     @app.task
     async def child() -> int:
-        count = await read(stream(*story), ask)
+        count = await read(stream(*story), ask, "awaited")
         await sleep(60)
         return count
 
-    assert crash_test(task_of(child, app)).output == CHECKED + 1
+    assert crash_test(task_of(child, app)).output == CHECKED
 
 
-@pytest.mark.parametrize("stream", [*STREAMS, from_graph])
-def test_a_stream_continues_after_a_check_that_passes(story: Any, stream: Any) -> None:
-    async def main() -> int:
-        count, check, passed_at = 0, None, 0
+@pytest.mark.parametrize("stream", [from_pydantic_ai, from_client, from_graph])
+def test_a_check_can_be_awaited_after_the_stream(story: Any, stream: Any) -> None:
+    async def main() -> bool:
+        count, check = 0, None
         async for _ in stream(*story):
             if (count := count + 1) == CHECKED:
                 check = asyncio.create_task(two_steps())
-            passed_at = passed_at or (count if check and check.done() else 0)
+        assert check
+        await check
         await sleep(60)
-        assert count >= WORDS
-        return passed_at
+        return count >= WORDS
 
-    assert crash_test(task_of(main)).output == CHECKED + 1
+    assert crash_test(task_of(main)).output
 
 
-@pytest.mark.parametrize("framework", ["openai", "langchain"])
-def test_a_check_keeps_the_reply_s_tools_from_running(world: World, framework: str) -> None:
-    url, paid = world.model.url, threading.Event()
+def test_a_check_in_the_background_is_refused_before_the_reply_s_tools(world: World) -> None:
+    paid = threading.Event()
     prompt = world.model.script(Answer("word " * CHECKED, calls=[("pay", {})]), "Paid.")
-
-    def pay() -> None:
-        """Pays."""
-        paid.set()
-
-    async def check() -> None:
-        for _ in range(20):
-            await two_steps()
-
-    async def main() -> int:
-        if framework == "langchain":
-            graph = create_agent(chat_model(url), tools=[pay])
-            return await read(graph.astream({"messages": prompt}, stream_mode="messages"), check)
-        agent = agents.Agent("payer", model=openai_model(url), tools=[agents.function_tool(pay)])
-        run = agents.Runner.run_streamed(agent, prompt)
-        # Closing the run's own iterator would wait for the run.
-        count = await read((event async for event in run.stream_events()), check)
-        run.cancel()
-        return count
-
-    assert (run_task(task_of(main)).output, paid.is_set()) == (CHECKED + 1, False)
-
-
-@pytest.mark.parametrize("is_sync", [False, True])
-def test_a_node_does_not_run_ahead_of_its_reader_s_check(story: Any, is_sync: bool) -> None:
-    model, sent = durable(chat_model(story[0])), []
-
-    def write(state: MessagesState) -> None:
-        sent.append(model.invoke(story[1]))
-
-    async def write_async(state: MessagesState) -> None:
-        sent.append(await model.ainvoke(story[1]))
-
-    async def main() -> bool:
-        was_sent = []
-        sent.clear()
-
-        async def check() -> None:
-            await two_steps()
-            was_sent.append(await run_step("look", lambda: bool(sent)))
-
-        graph = graph_of(write if is_sync else write_async)
-        await read(graph.astream({"messages": []}, stream_mode="messages"), check)
-        return was_sent[0]
-
-    assert crash_test(task_of(main)).output is False
-    assert not sent
+    tools: Any = [agents.function_tool(lambda: paid.set(), name_override="pay")]
+    agent = agents.Agent("payer", model=openai_model(world.model.url), tools=tools)
+    refused_before_sending(
+        lambda: read(agents.Runner.run_streamed(agent, prompt).stream_events(), two_steps)
+    )
+    assert not paid.is_set()
 
 
 def test_a_synchronous_reader_s_step_can_precede_its_node_s_result() -> None:
@@ -241,65 +250,47 @@ def test_a_synchronous_reader_s_step_can_precede_its_node_s_result() -> None:
     replay(main, run.journal)
 
 
-def test_a_check_stops_a_stream_in_a_node(world: World, story: Any) -> None:
+@pytest.mark.parametrize("mode", ["awaited", "flag"])
+def test_a_check_in_a_node_is_awaited_or_refused(world: World, story: Any, mode: str) -> None:
     judge, verdict = durable(chat_model(world.model.url)), world.model.script("harmful")
 
     async def write(state: MessagesState) -> Any:
-        return {"messages": str(await read(from_chain(*story), lambda: judge.ainvoke(verdict)))}
+        chunks = durable(chat_model(story[0])).astream(story[1])
+        count = await read(chunks, lambda: judge.ainvoke(verdict), mode)
+        return {"messages": str(count)}
 
     async def main() -> int:
         return int((await graph_of(write).ainvoke({"messages": []}))["messages"][-1].text)
 
-    assert crash_test(task_of(main)).output == CHECKED + 1
+    if mode == "awaited":
+        assert crash_test(task_of(main)).output == CHECKED
+    else:
+        refused_before_sending(main)
 
 
-def test_debouncing_follows_the_provider_s_timing(story: Any, monkeypatch: Any) -> None:
-    clock = SimpleNamespace(monotonic=itertools.count(0, 0.025).__next__)
-    monkeypatch.setattr("standfast.pydantic_ai._streams.time", clock)
-
+def test_a_debounced_stream_is_one_group_in_every_replay(story: Any) -> None:
     async def main() -> Any:
-        groups = [it async for it in from_pydantic_ai(*story, debounce=0.1)]
-        assert "".join(groups) == "word " * WORDS
-        return [len(groups[1]), await read(from_pydantic_ai(*story, debounce=0.1), two_steps)]
+        return [await run_step("show", it.strip) async for it in debounced(*story)]
 
-    assert crash_test(task_of(main)).output == [16, CHECKED + 1]  # Four deltas of four letters.
+    assert crash_test(task_of(main)).output == [("word " * WORDS).strip()]
 
 
-def test_a_stream_waits_for_a_checker_that_it_wakes_but_not_for_other_branches(story: Any) -> None:
+def test_other_branches_do_not_count_as_checks(story: Any) -> None:
     async def main() -> Any:
-        asked, answered, polls = asyncio.Event(), asyncio.Event(), 0
-
-        async def checker() -> None:
-            await asked.wait()
+        async def reader() -> None:
+            async for _ in from_client(*story):
+                pass
             await two_steps()
-            answered.set()
 
-        async def check() -> None:
-            asked.set()
-            await answered.wait()
+        await asyncio.gather(reader(), asyncio.ensure_future(slow()))
 
-        both = asyncio.gather(read(from_client(*story), check), checker())
-        while not both.done():
-            await run_step("poll", int)
-            polls += answered.is_set()
-        return both.result()[0], polls
+    async def slow() -> None:
+        await sleep(60)
 
-    count, polls = run_task(task_of(main)).output
-    assert count == CHECKED + 1 and polls <= 1
+    run_task(task_of(main))
 
 
-def test_continuous_checks_do_not_cost_one_call_per_delta(story: Any) -> None:
-    async def main() -> int:
-        check, checks = None, 0
-        async for _ in from_client(*story):
-            if not check or check.done():
-                check, checks = asyncio.ensure_future(run_step("check", int)), checks + 1
-        return checks
-
-    assert streams.STREAK_MAX < run_task(task_of(main)).output < WORDS / 4
-
-
-def test_tools_that_a_reader_starts_stay_parallel(world: World, caplog: Any) -> None:
+def test_tools_that_a_reader_starts_stay_parallel(world: World) -> None:
     prompt = world.model.script([("first", {}), ("second", {})])
 
     async def main() -> list[bool]:
@@ -313,7 +304,6 @@ def test_tools_that_a_reader_starts_stay_parallel(world: World, caplog: Any) -> 
         return ended
 
     assert run_task(task_of(main)).output == [False, False]
-    assert "stream did not wait" not in caplog.text
 
 
 def test_a_reader_can_feed_a_running_step(story: Any) -> None:
@@ -332,72 +322,6 @@ def test_a_reader_can_feed_a_running_step(story: Any) -> None:
         return speaking and await speaking
 
     assert crash_test(task_of(main)).output == "spoken"
-
-
-def test_a_node_reports_a_check_that_it_leaves_behind(story: Any, caplog: Any) -> None:
-    async def write(state: MessagesState) -> None:
-        began, checks = asyncio.Event(), []
-
-        @tool
-        async def judge() -> None:
-            """Outlasts the node."""
-            began.set()
-            await asyncio.Event().wait()
-
-        checks.append(asyncio.create_task(durable(judge, interruptible=True).ainvoke({})))
-        async for _ in from_chain(*story):
-            await began.wait()
-
-    run_task(task_of(lambda: graph_of(write).ainvoke({"messages": []})))
-    assert "a call that work-1 left behind" in caplog.text
-
-
-def test_a_check_in_a_thread_stops_the_stream(story: Any) -> None:
-    task = task_of(lambda: read(from_client(*story), lambda: asyncio.to_thread(int)))
-    assert crash_test(task).output == CHECKED + 1
-
-
-@pytest.mark.parametrize("kind", ["sleep", "durable sleep", "signal", "loop", "thread"])
-def test_a_stream_reports_work_that_it_cannot_wait_for(
-    story: Any, kind: str, caplog: Any, monkeypatch: Any
-) -> None:
-    monkeypatch.setattr(streams, "UNRECORDED_SECONDS", 0.01)
-    ended = threading.Event()
-
-    async def check() -> None:
-        if kind == "thread":
-            await asyncio.to_thread(ended.wait)
-        if kind == "signal":
-            await wait_for_signal("verdict")
-        while kind == "loop":
-            await run_step("poll", int)
-        await (asyncio.sleep(60) if kind == "sleep" else sleep(60))
-
-    async def main() -> int:
-        count = await read(from_client(*story), check)
-        ended.set()
-        return count
-
-    assert run_task(task_of(main)).output >= WORDS
-    assert caplog.text.count("stream did not wait for") == 1
-
-
-def test_a_task_fails_if_it_drops_a_check_in_a_child_task(story: Any) -> None:
-    app = App()
-
-    @app.task
-    async def judge() -> None: ...
-
-    with pytest.raises(Exception, match="judge-1 was never awaited"):
-        run_task(task_of(lambda: read(from_client(*story), judge), app))
-
-
-@pytest.mark.parametrize("stream", [from_openai_agents, from_pydantic_ai, from_client])
-def test_a_journal_of_version_2_is_not_paced(story: Any, stream: Any, monkeypatch: Any) -> None:
-    for module in ("_functions.execution", "_functions.driver"):
-        monkeypatch.setattr(f"standfast.{module}.RUNTIME", 2)
-    task = task_of(lambda: read(stream(*story), lambda: run_step("judge", int)))
-    assert crash_test(task).output >= WORDS
 
 
 def test_a_response_has_no_metadata_of_the_durable_run(world: World) -> None:

@@ -144,13 +144,14 @@ CART = Cart()
 
 
 @pytest.mark.parametrize("run", [with_deps, with_context, with_runtime])
-def test_a_module_level_context_needs_its_changes(world: World, run: Any) -> None:
+def test_a_module_level_context_needs_no_changes(world: World, run: Any) -> None:
     CART.items = ["tea"]
     prompt = world.model.script(PAY, results)
     handle = world.start(lambda it: run(world.model.url, it, CART), prompt)
     world.answer(handle, "uncertain_effect", "happened", receipt="paid")
-    correct(world, handle, "supplied without its changes", {"set": {"context.items": []}})
-    assert (world.finish(handle), CART.items) == ("paid", [])
+    if run is with_runtime:  # Its tool could have updated the graph's state.
+        correct(world, handle, "supplied without its changes", {})
+    assert (world.finish(handle), CART.items) == ("paid", ["tea"])
 
 
 @dataclass(frozen=True)

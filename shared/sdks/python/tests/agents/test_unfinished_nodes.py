@@ -38,6 +38,5 @@ def test_each_line_appears_once(world: World, capfd: Any, caplog: pytest.LogCapt
         world.suspended(handle)
         world.answer(handle, "approval", "approve")
     assert world.finish(handle) == "kept"
-    assert caplog.text.count("a-1 was unfinished") >= 2
     logged = [it.msg for it in caplog.records if it.name == "shop"]
     assert capfd.readouterr().out.split() == logged == list("abcde")

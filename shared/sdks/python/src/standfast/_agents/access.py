@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from .._functions.calls import Call
 from .._functions.execution import Execution
 from .._functions.tasks import OwnFuture
+from .._own_data.snapshots import Snapshot
 from .._transport.loops import settle
-from .snapshots import Snapshot
 
 _calls: weakref.WeakKeyDictionary[Execution, dict[Call, Access]] = weakref.WeakKeyDictionary()
 

@@ -20,13 +20,13 @@ from .._functions.calls import Call
 from .._functions.execution import Execution
 from .._functions.identity import canonical, digest
 from .._functions.steps import needs_approval
+from .._own_data.log import revert_attempt
+from .._own_data.objects import Writer
+from .._own_data.snapshots import NUMBERS, Snapshot
+from .._own_data.variables import task_variable
 from .._worker.state import current
 from ..errors import CodecError, UsageError
 from ..types import Json
-from .closures import task_variable
-from .contexts import revert_attempt
-from .objects import Writer
-from .snapshots import NUMBERS, Snapshot
 
 PARAMETERS_BYTES_MAX = 24 << 10
 """A larger schema is left out, and the tool's own validation rejects an approver's mistake."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import logging
 import re
 import sys
 import weakref
@@ -13,12 +12,14 @@ from contextvars import Context, ContextVar
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+from .._extras import install_command
 from .._functions.execution import Execution
+from .._functions.versions import Since
+from .._own_data.objects import instance_attributes
 from .._worker.handoffs import owner
 from .._worker.state import Returned
 from ..errors import UsageError
 from .imports import after_import
-from .objects import instance_attributes
 
 if TYPE_CHECKING:
     from .langchain_steps import StepUsage
@@ -37,8 +38,6 @@ is_embedding = ContextVar("standfast.langchain.is_embedding", default=False)
 
 #: The unfinished calls to plain chat models in steps, by run ID.
 _chats: weakref.WeakValueDictionary[Any, StepUsage] = weakref.WeakValueDictionary()
-
-log = logging.getLogger("standfast")
 
 
 @functools.cache
@@ -67,19 +66,6 @@ def _budgeted_task() -> str | None:
     return claim["task"] if has_budget else None
 
 
-def warn_if_budgeted(name: str, remedy: str = "it is wrapped in `durable(…)`") -> None:
-    if task := _budgeted_task():
-        _warn(
-            f"the budget of task {task} does not count {name}, unless it uses `standfast.httpx` "
-            f"or {remedy}"
-        )
-
-
-@functools.lru_cache(maxsize=1024)
-def _warn(message: str) -> None:
-    log.warning("%s", message)
-
-
 def _refuse_in_task(advice: str) -> None:
     if isinstance(execution := owner(), Execution):
         fail_task(execution, error := UsageError(advice))
@@ -91,9 +77,10 @@ def _step_usage(name: str) -> StepUsage | None:
         return None
     try:
         from .langchain_steps import StepUsage  # Prices are an optional dependency.
-    except ImportError:
-        warn_if_budgeted(name, "you install `genai-prices`")
-        return None
+    except ImportError as error:
+        raise UsageError(
+            f"the task's budget cannot count {name}; run `{install_command('usage')}`"
+        ) from error
     return StepUsage.current()
 
 
@@ -105,7 +92,6 @@ def meter_chat(name: str, fields: dict[str, Any]) -> None:
 
 
 def _check_model(name: str, fields: dict[str, Any]) -> None:
-    """Without a budget, it is like any other I/O in a task's code."""
     remedy = (
         "install `langchain` and `genai-prices`, and wrap it in "
         "`standfast.langchain.durable(…)`, or run it in an @app.step"
@@ -113,8 +99,8 @@ def _check_model(name: str, fields: dict[str, Any]) -> None:
     if _budgeted_task():
         _refuse_in_task(f"a {name} would bypass the task's budget and steps; {remedy}")
         meter_chat(name, fields)
-    elif isinstance(owner(), Execution):
-        _warn(f"each replay calls a {name} in a task's own code again; {remedy}")
+    elif getattr(owner(), "runtime", 0) >= Since.MODEL_CALLBACKS:
+        _refuse_in_task(f"each replay would call a {name} in a task's own code again; {remedy}")
 
 
 def _add_guard(hooks: ModuleType) -> None:
@@ -215,7 +201,6 @@ class EmbeddingMethod:
         if self.has_metered_client or not _budgeted_task():
             return None
         if not self.is_hosted:
-            warn_if_budgeted(name, "its step declares or records the cost")
             return None
         _refuse_in_task(
             f"{name} would bypass the task's budget; call it in an @app.step, or in a node or tool "

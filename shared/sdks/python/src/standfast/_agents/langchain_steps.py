@@ -14,18 +14,18 @@ from concurrent.futures import wait
 from fractions import Fraction
 from typing import Any
 
+from langchain_core.language_models import fake_chat_models
 from langchain_core.outputs import ChatResult, LLMResult
 
-from .._codec.warnings import warn_once
 from .._worker.costs import Costs, amounts
 from .._worker.handoffs import owner
 from .._worker.state import AttemptState, Headroom
 from ..ambient import current_attempt
-from ..errors import LimitReached
-from .langchain_hook import EmbeddingMethod, warn_if_budgeted
+from ..errors import LimitReached, UsageError
+from .langchain_hook import EmbeddingMethod
 from .langchain_usage import PROVIDERS, record_usage
-from .metering import ModelCall, is_metered, limited_meters
-from .prices import ModelName, find_price
+from .metering import ModelCall, UnknownPrice, is_metered, limited_meters
+from .prices import FAKE, ModelName, find_price
 from .reservations import ONE
 from .terms import terms_of
 
@@ -60,11 +60,6 @@ class StepUsage(Mapping[str, Fraction]):
         # A step without an estimate reserves all that is unspent.
         own = {meter for meter, it in room.reserved.items() if 0 < it < room.unspent[meter]}
         own |= {meter for meter, it in self._estimate.items() if float(it)} | {*self._own._total}
-        if own & measured.keys():
-            warn_once(
-                f"step {self._name} has a cost of its own, so a budget adds nothing for its plain "
-                "LangChain models; include them in it, or give them a `standfast.httpx` client"
-            )
         return iter(measured.keys() - own)
 
     def __len__(self) -> int:
@@ -81,8 +76,10 @@ class StepUsage(Mapping[str, Fraction]):
         self._check_budget()
         traced, terms = fields.get("metadata") or {}, terms_of(fields.get("invocation_params", {}))
         provider = PROVIDERS.get(traced.get("ls_provider", ""), traced.get("ls_provider"))
+        provider = FAKE if hasattr(fake_chat_models, name) else provider
         name = traced.get("ls_model_name") or name
-        self._calls[fields["run_id"]] = ModelName(name, provider, terms=terms)
+        self._call(model := ModelName(name, provider, terms=terms))
+        self._calls[fields["run_id"]] = model
 
     def end_chat(self, run_id: Any, result: LLMResult | None) -> None:
         if not (model := self._calls.pop(run_id, None)):
@@ -90,7 +87,11 @@ class StepUsage(Mapping[str, Fraction]):
         replies: list[Any] = [it for each in result.generations for it in each] if result else []
         usage = replies and getattr(getattr(replies[0], "message", None), "usage_metadata", None)
         if not (result and usage):
-            warn_if_budgeted(f"a call to {model.name} that reports no usage")
+            if result and model.provider != FAKE:
+                raise UsageError(
+                    f"{model.name} reported no usage, so the task's budget cannot count it; wrap "
+                    "it in `durable(…)`, which charges an estimate, or give it `stream_usage=True`"
+                )
         elif usage.get("total_cost") != 0:  # LangChain marks a cache hit in this way.
             reply = ChatResult(generations=replies, llm_output=result.llm_output)
             record_usage(self._call(model), reply)
@@ -98,14 +99,15 @@ class StepUsage(Mapping[str, Fraction]):
     @contextlib.contextmanager
     def embedding(self, method: EmbeddingMethod, texts: list[str]) -> Iterator[None]:
         self._check_budget()
+        call = self._call(ModelName(*method.identity()))
         yield
         tokens = sum(-(-len(it.encode(errors="replace")) // BYTES_PER_TOKEN) for it in texts)
-        self._call(ModelName(*method.identity())).record(input_tokens=tokens, output_tokens=0)
+        call.record(input_tokens=tokens, output_tokens=0)
 
     def _call(self, model: ModelName) -> ModelCall:
-        if "usd" in limited_meters() and not find_price(model):
-            warn_once(
-                f"model `{model.name}` has no known price, so a `usd` limit does not count it; "
+        if "usd" in limited_meters() and "usd" not in self._estimate and not find_price(model):
+            raise UnknownPrice(
+                f"model `{model.name}` has no known price, so a `usd` limit cannot count it; "
                 "call `standfast.usage.set_price` in the worker"
             )
         call = ModelCall([model], None)

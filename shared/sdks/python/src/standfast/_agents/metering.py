@@ -11,7 +11,6 @@ from contextvars import ContextVar
 from decimal import ROUND_CEILING, Decimal
 from typing import Any, TypeVar
 
-from .._codec.warnings import warn_once
 from .._functions.execution import Execution
 from .._worker.handoffs import owner
 from .._worker.outcomes import mark_incidental
@@ -161,8 +160,6 @@ class ModelCall:
         named = [model for model in self._models if served_by.startswith(model.name)]
         models = [max(named, key=lambda model: len(model.name))] if named else self._models
         fees = find_fees(models[0], None if hosted is None else Counter(hosted).items())
-        if fees.missing and "usd" in limited_meters():
-            warn_once(_unknown_fee(fees.missing))  # The request has not declared the tool.
         costs = [price(usage) + fees.usd for it in models if (price := find_price(it, context))]
         self._attempt.cost(
             usd=max(costs, default=None),
@@ -174,6 +171,8 @@ class ModelCall:
             self._share.release()
         self._is_recorded = True
         self._is_truncated |= usage.output_tokens == self.max_output_tokens
+        if fees.missing and "usd" in limited_meters():  # The request has not declared the tool.
+            raise UnknownPrice(_unknown_fee(fees.missing))
 
     def _emit_text(self, kind: str, text: str | None) -> None:
         self._has_output = self._is_streaming = True
@@ -212,9 +211,6 @@ class ModelCall:
             if not (isinstance(error, Exception) and self.added_limit and self._is_truncated):
                 raise
         self._has_output = not self._is_refused
-        if self._share and self._has_output and not self._is_recorded:
-            if self._share.estimate.get("usd"):
-                warn_once(f"a reply of {self._models[0].name} had no usage, and costs its estimate")
 
     def _close(self) -> None:
         """Under a budget, a call that may be billed but reported no usage costs its estimate."""

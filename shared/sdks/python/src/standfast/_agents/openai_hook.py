@@ -14,7 +14,6 @@ from .._functions.execution import Execution
 from .._worker.state import current
 from ..errors import UsageError
 from .imports import after_import
-from .randomness import cover_randomness
 
 ADAPTER = "standfast.openai_agents"
 
@@ -30,7 +29,6 @@ def cover_openai_agents() -> None:
 def _load_adapter(package: ModuleType) -> None:
     if not hasattr(package, "set_default_openai_key"):  # It is the application's own `agents`.
         return
-    cover_randomness()
     if ADAPTER not in sys.modules:
         is_implicit.set()
         try:

@@ -16,7 +16,6 @@ from .._functions.execution import Execution
 from .._worker.state import AttemptState, current
 from ..errors import UsageError
 from .imports import after_import
-from .randomness import cover_randomness
 
 task_tokens = weakref.WeakKeyDictionary[Execution, weakref.WeakSet[Any]]()
 """The cancellation tokens that each task has created."""
@@ -30,7 +29,6 @@ def cover_pydantic_ai() -> None:
 def _wrap(package: ModuleType) -> None:
     if not (start := getattr(getattr(package, "Agent", None), "iter", None)):
         return
-    cover_randomness()
 
     @functools.wraps(start)
     def iter(agent: Any, /, *args: Any, **options: Any) -> Any:

@@ -10,9 +10,9 @@ from typing import Any
 from .._codec import Channel, decode, encode
 from .._codec.markers import mark, unmark
 from .._functions.identity import digest
+from .._own_data.objects import Reader, Writer, exactly_packed
 from ..errors import CodecError
 from ..types import Json
-from .objects import Reader, Writer, exactly_packed
 
 
 def pack_result(value: Any) -> Any:

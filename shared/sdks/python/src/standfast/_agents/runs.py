@@ -21,7 +21,6 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from .._codec import clip, encode
-from .._codec.warnings import warn_once
 from .._floor import overridden
 from .._functions.calls import Call
 from .._functions.context import execution_for, make, scopes
@@ -36,22 +35,22 @@ from .._functions.steps import (
     refuse_approval,
     step_fields,
 )
+from .._functions.versions import Since
+from .._own_data.recordings import state_of
 from .._sensitive import field_names, tool_options, with_names
 from .._worker.costs import COUNTED
 from .._worker.handoffs import owner
-from .._worker.state import AttemptState
+from .._worker.state import AttemptState, current
 from ..app import _BUILT_IN
 from ..definitions import Step, Task
 from ..errors import UsageError
 from ..types import Json
 from .access import Access
-from .contexts import shared_state, with_changes
+from .contexts import with_changes
 from .covers import Copy, Covers
 from .failures import without_retry
 from .metering import has_budget, limited_meters, upper_estimate
 from .prices import ModelName
-from .randomness import seed_of
-from .references import makes_durable_calls
 from .results import split_details, with_details
 from .tokens import Parts, measure, most_tokens
 
@@ -114,6 +113,8 @@ class ToolCall:
     #: The copy of `received` on which the current attempt runs, if it was approved.
     copy: Copy | None = None
     approved_digest: str | None = None
+    #: Whether it starts again in the task's code if it makes a durable call. See `CalledInStep`.
+    may_move: bool = False
 
     def covers(self) -> Covers:
         functions = [self.code, *self.wrappers]
@@ -130,6 +131,11 @@ class ToolCall:
     @property
     def fingerprint(self) -> str:
         return digest(canonical(f"inline:{_handler_name(self.name)}", self.sent))
+
+    @property
+    def can_run_in_task(self) -> bool:
+        """Any other option needs a step."""
+        return self.options.keys() <= {"approval", "sensitive"}
 
     @property
     def has_effect(self) -> bool:
@@ -175,11 +181,6 @@ def check_nested(name: str, options: Mapping[str, Any]) -> str | None:
         return (
             f"the `sensitive` of {name} cannot apply inside step {step.claim['step']}; "
             "declare it on that step too"
-        )
-    if step.claim.get("restricts_tools"):
-        warn_once(
-            f"{name} runs inside {step.claim['handler']}, so `lease.tools` allows or forbids them "
-            "together; to restrict it separately, run its agent in the task's own code"
         )
     return None
 
@@ -300,7 +301,7 @@ async def call_tool(call: ToolCall, args: Json, body: Body) -> Any:
         covers.stored_args = args
         covers.attach(execution, made)
     received = (call.context, call.metadata) if call.received else (None, None)
-    state = functools.partial(shared_state, execution, received[0], call.code, received[1])
+    state = functools.partial(state_of, execution, call.code, *received)
     access = Access(execution, call.id, state, call.is_blocking, is_guarded, needs_approval(fields))
 
     async def attempt(given: Any) -> Any:
@@ -381,20 +382,17 @@ def approved_copy(call: ToolCall, stored: Json) -> Copy | None:
     return covers.taken()
 
 
-def kept_in_task(call: ToolCall, code: Any) -> ToolCall | None:
-    """Returns the call to `admit`, if the tool of an agent without the adapter calls steps itself.
-
-    Its fingerprint records the decision, because a deployment may change the tool's body.
-    """
+def kept_in_task(call: ToolCall) -> ToolCall | None:
+    """Returns the call to `admit`, if an earlier release has recorded that the tool is no step."""
     own = replace(call, sent={"standfast.in_task": call.sent})
     record = execution_for(call.name).replay.records.get(call.id)
-    if record and record.fingerprint:
-        return own if record.fingerprint == own.fingerprint else None
-    return (
-        own
-        if call.options.keys() <= {"approval", "sensitive"} and makes_durable_calls(code)
-        else None
-    )
+    return own if record and record.fingerprint == own.fingerprint else None
+
+
+def predates_coverage() -> bool:
+    """Whether the task began under a release that left agents without the adapter alone."""
+    execution = current.get()
+    return isinstance(execution, Execution) and execution.runtime < Since.AGENT_COVERAGE
 
 
 async def call_definition(
@@ -411,7 +409,6 @@ async def call_definition(
     else:
         made = definition._call(given)
         made.id = call.id
-    made.label = seed_of(execution_for(call.name))
     return await make(made)
 
 
@@ -453,18 +450,18 @@ async def _make(call: Call, body: Body) -> Any:
     async def attempt(given: Any) -> Any:
         return await body(given)
 
-    call.closure, call.label = _BodyHandler(attempt, call.name), seed_of(execution_for(call.name))
+    call.closure = _BodyHandler(attempt, call.name)
     return await make(call)
 
 
-async def framework_step(id: str, body: Body, context: Any) -> Any:
-    return await _run_step(_inline(id, FRAMEWORK, id, None, {}), body, context)
+async def framework_step(id: str, body: Body, context: Any, code: Any = None) -> Any:
+    return await _run_step(_inline(id, FRAMEWORK, id, None, {}), body, context, code)
 
 
-async def _run_step(call: Call, body: Body, context: Any = None) -> Any:
+async def _run_step(call: Call, body: Body, context: Any = None, code: Any = None) -> Any:
     """Runs the framework's own work as an inline step, and records its changes to `context`."""
     execution = execution_for(call.name)
-    state = functools.partial(shared_state, execution, context, None, None)
+    state = functools.partial(state_of, execution, code, context)
     access = Access(execution, call.id, state, False, False, False)
     async with access.call(call):
         return await with_changes(
@@ -474,5 +471,6 @@ async def _run_step(call: Call, body: Body, context: Any = None) -> Any:
             body,
             functools.partial(_make, call),
             is_blocking=False,
+            code=code,
             may_race=lambda: True,
         )

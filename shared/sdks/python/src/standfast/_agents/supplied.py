@@ -6,7 +6,6 @@ without that list therefore comes from an operator. Calls of earlier releases ha
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from dataclasses import dataclass
 from types import CellType
@@ -17,26 +16,11 @@ from .._codec.annotations import field_types, is_record
 from .._codec.markers import mark, unmark
 from .._functions.calls import Call
 from .._functions.execution import Execution
+from .._own_data.objects import parts_of, set_attribute
 from ..errors import CodecError, UsageError
 from ..types import Json
-from .objects import parts_of, set_attribute
 
 NO_CHANGES: Json = {"set": {}}
-
-APPLIED_MAX = 100_000
-"""How many logs and stated changes the process remembers having applied."""
-
-applied_in_process: dict[str, int] = {}
-"""The lengths of the logs, and the hashes of the stated changes, that module-level contexts have.
-
-Applying them again would overwrite the changes of other tasks.
-"""
-
-
-def note_applied(applied: dict[str, int], id: str, count: int) -> None:
-    applied[id] = count
-    if len(applied) > APPLIED_MAX:
-        del applied[next(iter(applied))]
 
 
 @dataclass
@@ -50,8 +34,6 @@ class SuppliedChanges:
     #: Whether a replay skips the step's caller, whose variables therefore do not exist.
     is_skipped: bool
     is_required: bool = False
-    #: Identifies the run, if its context is a module-level object.
-    shared_seed: str = ""
 
     def flag(self, call: Call, is_writer: Callable[[], bool]) -> None:
         """A recorded call keeps its flag, because a deployment may change the tool's body."""
@@ -62,14 +44,6 @@ class SuppliedChanges:
         else:
             self.is_required = (bool(self.roots) and is_writer()) or self.updates_state()
         call.lists_changes = self.is_required
-
-    @property
-    def _id(self) -> str:
-        return f"{self.shared_seed} {self.step}"
-
-    def forget(self) -> None:
-        """After a rewind, the tool runs again, and an operator may state the same changes."""
-        applied_in_process.pop(self._id, None)
 
     def as_own(self, output: Any) -> Any:
         """Marks an output of the tool's own code."""
@@ -90,12 +64,8 @@ class SuppliedChanges:
             has_update = "update" in changes and (self.is_skipped or self.updates_state())
             if unknown := changes.keys() - {"set", "details", *(["update"] if has_update else [])}:
                 raise ValueError(f"unknown field `{min(unknown)}`")
-            stated = {**changes.get("set", {})}
-            digest = hash(json.dumps(stated, sort_keys=True))
-            for path, value in stated.items():
-                self._set(path, value, applied_in_process.get(self._id) == digest)
-            if stated and self.shared_seed:
-                note_applied(applied_in_process, self._id, digest)
+            for path, value in {**changes.get("set", {})}.items():
+                self._set(path, value)
             if has_update:
                 marker["run"] = marker.get("run", {}) | {"update": {**changes["update"]}}
         except (TypeError, ValueError) as error:
@@ -104,13 +74,11 @@ class SuppliedChanges:
             marker["changes"] = {"details": changes["details"]}
         return mark(body, marker)
 
-    def _set(self, path: str, value: Any, is_repeated: bool) -> None:
+    def _set(self, path: str, value: Any) -> None:
         names = [name for name in self.roots if f"{path}.".startswith(f"{name}.")]
         if not names and self.is_skipped:
             return
         root = max(names, key=len, default="")
-        if root == "context" and is_repeated:
-            return
         try:
             _assign(self.roots[root], path[len(root) :].split(".")[1:], value)
         except LookupError:

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import abc
-import logging
 from collections.abc import Callable, Sequence
-from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from .._codec import dumps
 from .._codec.annotations import field_types, is_record, split
 from .._codec.exceptions import failure_of
-from .._functions.states import fields_of, pack_state
+from .._functions.states import fields_of
 from .._functions.turns import RunningTurn, running
 from ..durable import new_messages
 from ..errors import CallError, UsageError
+from .nesting import in_agent
 
 ToPrompt = Callable[[Any], Any]
 
@@ -25,11 +23,6 @@ Kind = Literal["prompt", "response", "result", "placeholder"]
 WITHHELD = "This call has ended, but its result was not kept, because the turn failed."
 
 _BAD_CONTENT_STATUSES = (400, 413, 422)
-
-in_agent: ContextVar[bool] = ContextVar("standfast.in_agent", default=False)
-"""True in the tools, hooks and guardrails of a run, whose own agents are not top-level."""
-
-log = logging.getLogger("standfast")
 
 
 def top_level_turn() -> RunningTurn | None:
@@ -163,13 +156,6 @@ class Transcript(abc.ABC):
                 f"agent {self._agent} takes steering messages, but its history was not saved; "
                 f"add `{self.how_to_save}`, or set `auxiliary=True` if it does not reply"
             )
-        if is_stopped and self._history is None and not (self.is_external or self.has_result):
-            log.warning(
-                "the messages of the stopped agent %s were not saved, because its history is not "
-                "a list in the state; pass that list itself, or save them in a `finally` block",
-                self._agent,
-            )
-        self._warn_of_missing_messages()
 
     def _is_unsaved(self) -> bool:
         return self._history == self.earlier and not self.is_external
@@ -186,29 +172,6 @@ class Transcript(abc.ABC):
             if run._history is not None and (run is self or calls.keys() - later):
                 run._history[end:end] = items
                 later.update(calls)
-
-    def warn_of_missing_calls(self) -> None:
-        """The code decides on the history if it changes that itself, or handles the error."""
-        calls = self._calls(self.additions_before(self.error))
-        saved = dumps(pack_state(self._turn.state, self._turn.state_type)) if calls else b""
-        if missing := {name for id, name in calls.items() if dumps(id)[1:-1] not in saved}:
-            log.warning(
-                "the state lacks the calls of %s that agent %s made before an error or stop, so "
-                "the next turn may repeat them; save the run's messages where you handle that",
-                ", ".join(sorted(missing)),
-                self._agent,
-            )
-
-    def _warn_of_missing_messages(self) -> None:
-        history = self._history or ()
-        missing = [it for it in self.taken if not (it.is_stored or self.has(history, it.item))]
-        # The state may have a format of its own.
-        saved = dumps(pack_state(self._turn.state, self._turn.state_type)) if missing else b""
-        if any(type(it.prompt) is not str or dumps(it.prompt)[1:-1] not in saved for it in missing):
-            log.warning(
-                "the state lacks a steering message that an agent took; save it with `%s`",
-                self.how_to_save,
-            )
 
     def _convert(self, message: Any) -> Taken:
         prompt = self._to_prompt(message)

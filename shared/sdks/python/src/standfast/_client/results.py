@@ -53,7 +53,7 @@ def output_of(result: TaskResult, result_type: Any) -> Any:
     """Returns the decoded output of a completed task, or raises its error."""
     if result["status"] == "completed":
         # The outputs of earlier SDKs have no markers, and must stay readable.
-        return decode(result.get("output"), result_type, "result", may_guess=True)
+        return decode(result.get("output"), result_type, "result")
     errors = {"blocked": TaskBlocked, "cancelled": TaskCancelled}
     raise errors.get(result["status"], TaskFailed)(result)
 

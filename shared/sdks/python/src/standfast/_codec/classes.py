@@ -116,6 +116,14 @@ def error_classes(name: str) -> list[type]:
     ]
 
 
+def local_classes(module: str, path: str) -> dict[str, type]:
+    """Returns the latest classes that the functions around a qualified name have defined."""
+    own = (it for it in _family(object) if "<locals>" in it.__qualname__)
+    scopes = [(it.__qualname__.rpartition(".")[0], it) for it in own if it.__module__ == module]
+    visible = [it for it in scopes if it[0].endswith("<locals>") and path.startswith(it[0])]
+    return {cls.__name__: cls for _, cls in sorted(visible, key=lambda it: len(it[0]))}
+
+
 def is_named(cls: type, module: str, path: str) -> bool:
     """A script is `__main__` in one process, and has its own name in others."""
     modules = {cls.__module__, module}

@@ -45,7 +45,6 @@ from .model_dumps import tidy_dump
 from .registry import PREFIX, registered, remedy
 from .scalars import SCALARS, parse
 from .typescript import without_types
-from .warnings import quoted, warn_once
 
 FACTORIES = {cls.__name__: cls for cls in (list, dict, set, int, float, str)}
 """The default factories of a `defaultdict` that a marker can name."""
@@ -72,8 +71,8 @@ def decode(
 ) -> Any:
     """Converts JSON to `annotation`. `name` is the root of the path in an error.
 
-    An annotation made only of JSON types needs no conversion and, as elsewhere in Python, is not
-    enforced. `may_guess` is for data that an SDK without markers may have stored: an object that
+    An annotation made only of JSON types needs no conversion and is enforced only for outside
+    data. `may_guess` is for data that an SDK without markers may have stored: an object that
     fits several members of a union is the first, and a type that is not known is skipped.
     With `may_be_edited`, an unset field that differs from its default was set by an approver.
     """
@@ -90,11 +89,10 @@ def decode(
     except Invalid as error:
         if annotation is Any and channel is Channel.EXTERNAL and not isinstance(error, Unknown):
             return data  # It only looks like a marker.
-        if is_enforced or annotation is Any or isinstance(error, Unknown):
+        is_checked = channel is Channel.EXTERNAL and not is_old_journal()
+        if is_enforced or is_checked or annotation is Any or isinstance(error, Unknown):
             message = f"the {name} does not fit its type: {name}{error.path}: {error}"
             raise CodecError(message) from None
-        if channel is Channel.EXTERNAL:
-            warn_once(f"the {name} does not fit its type: {name}{error.path}: {quoted(error)}")
         return decode(data, Any, name, channel)
     return data
 
@@ -389,7 +387,6 @@ class Decoder:
     def _doubt(self, problem: str, refusal: type[Invalid] = Doubtful) -> None:
         if not self._may_guess:
             raise refusal(problem)
-        warn_once(f"`{self._name}` may not be the value that was sent: {quoted(problem)}")
 
     def _fitting(self, data: Any, marker: Marker, options: tuple[Any, ...]) -> abc.Iterator[Any]:
         """Yields the value for each member that accepts the data, and raises if none does."""

@@ -57,7 +57,6 @@ from .matching import SEQUENCES, UNRELATED, accepts, rank
 from .model_dumps import checked_dump, tidy_dump
 from .registry import registered, remedy
 from .scalars import SCALARS, zone_of
-from .warnings import warn_once
 
 _FAILED: Any = object()
 """The result of a trial decoding that raised."""
@@ -306,10 +305,11 @@ class Packer:
         return self._described(simplify(value))
 
     def _note_json_form(self, kind: type) -> None:
-        if self._owner and kind is not tuple:
-            warn_once(
-                f"the {self._name} of {self._owner} contains a {kind.__name__} that no annotation "
-                "declares, so its readers get the JSON form; add the type to the annotation"
+        is_text = issubclass(kind, str) and not issubclass(kind, Enum)  # Such as a message's text.
+        if self._owner and kind is not tuple and not is_text:
+            _refuse(
+                f"the readers of {self._owner} would get this {kind.__name__} in its JSON form, "
+                "because no annotation declares it; add the type to the annotation, or convert it"
             )
 
     def _kept(self, value: Any, *, is_declared: bool = False) -> Any:

@@ -8,23 +8,19 @@ from __future__ import annotations
 
 import contextvars
 import copy
-import dataclasses
 import functools
 import inspect
 import itertools
 from collections.abc import Callable, Collection, Iterable, Mapping
-from types import FrameType
 from typing import Any
 
-from .._codec import encode
 from .._handlers import _closure, _innermost
-from ..errors import CodecError, Permanent
+from ..errors import Permanent, UsageError
 from ..middleware import INJECTED
 from ..types import Json
 from .context import execution_for
-from .decorators import inserted_positions, was_passed_to
 from .handlers import StepHandler
-from .instances import unchanged
+from .versions import Since
 
 NO_INSTANCE: Any = object()
 
@@ -76,8 +72,6 @@ class DefinedStep(StepHandler):
 
     def _bind(self, parameters: list[inspect.Parameter]) -> None:
         self.is_method = is_method(self._declared)
-        for position in inserted_positions(self.function):
-            del parameters[position : position + 1]
         parameters = parameters[self.is_method :]
         self.injected = injected_parameters(parameters)
         self._required = {
@@ -98,25 +92,31 @@ class DefinedStep(StepHandler):
                 f"{list(known)}"
             )
 
-    def split(
-        self, args: tuple[Any, ...], kwargs: Mapping[str, Any], wrapper: FrameType | None = None
-    ) -> tuple[Json, dict[str, Any]]:
-        """Returns the stored arguments and the dependencies of a call, perhaps from a decorator."""
-        if not self.injected and wrapper is None:
+    def split(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Json, Json]:
+        """Returns the stored arguments and the dependencies of a call."""
+        if args and len(args) < len(self.signature.parameters):
+            self._check_positions(len(args), kwargs)
+        if not self.injected:
             return self.arguments(args, kwargs), {}
         try:
             named = self.signature.bind(*args, **kwargs).arguments
         except TypeError as error:
             raise TypeError(f"{self.name}(): {error}") from None
         named.update(named.pop(self._rest, {}))
-        marked = {p.name for p in self.injected}
-        dependencies = {
-            name: value
-            for name, value in named.items()
-            if name in marked or (wrapper and _is_live(value) and not was_passed_to(wrapper, value))
-        }
-        stored = {name: value for name, value in named.items() if name not in dependencies}
-        return self._without(dependencies).arguments((), stored), dependencies
+        dependencies = {p.name: named.pop(p.name) for p in self.injected if p.name in named}
+        return self._without(dependencies).arguments((), named), dependencies
+
+    def _check_positions(self, count: int, kwargs: Mapping[str, Any]) -> None:
+        """A decorator may add its argument before the caller's, which then have other names."""
+        for p in list(self.signature.parameters.values())[count:]:
+            is_supplied = p.name in self._required and p.default is INJECTED
+            if is_supplied and p.kind is p.POSITIONAL_OR_KEYWORD and p.name not in kwargs:
+                if execution_for(self.name).runtime >= Since.NAMED_ARGUMENTS:
+                    raise UsageError(
+                        f"a decorator supplies one of the arguments of {self.name}, so their "
+                        "positions do not tell their names; pass them by keyword, or give that "
+                        "parameter the default `INJECTED`"
+                    )
 
     def _without(self, names: Collection[str]) -> DefinedStep:
         """Returns a handler that does not require these arguments."""
@@ -132,13 +132,9 @@ class DefinedStep(StepHandler):
         handler = copy.copy(self)
         handler.context = contextvars.copy_context()
         handler._instance, handler._dependencies = instance, dependencies
-        execution = execution_for(self.name)
         if instance is not NO_INSTANCE:
             handler.function = functools.partial(self.function, instance)
-            handler.middleware = (
-                *self.middleware,
-                lambda _: unchanged(instance, self.name, execution),
-            )
+            handler.own_code = handler.function
         return handler
 
     def output(self, value: Any, claim: Json) -> Any:
@@ -164,17 +160,3 @@ class DefinedStep(StepHandler):
 
 def _call_with(function: Callable[..., Any], positional: list[str], /, **keywords: Any) -> Any:
     return function(*[keywords.pop(name) for name in positional], **keywords)
-
-
-def _is_live(value: Any) -> bool:
-    """Whether a value is an object such as a connection, rather than data with an error."""
-    kind = type(value)
-    if isinstance(value, (Collection, int, float)) and kind.__module__ == "builtins":
-        return False
-    if dataclasses.is_dataclass(kind) or hasattr(kind, "__get_pydantic_core_schema__"):
-        return False
-    try:
-        encode(value, "argument")
-    except CodecError:
-        return True
-    return False

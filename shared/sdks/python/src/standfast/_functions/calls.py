@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Sequence
+from datetime import timedelta
 from typing import Any, NamedTuple
 
 from .._codec import dumps
+from .._durations import parse_duration
 from .._handlers import Handler
+from .._own_data.captures import Captures
+from .._worker.state import current
 from ..errors import CallError, ChildFailed, Expired, Rejected, Skipped, StepFailed
 from ..types import Json
-from .captures import Captures
 from .identity import canonical, digest
 from .patches import share_state
 from .sharing import SHARED_BYTES_MIN, Base, best_base, share
 from .values import typed_failure
+from .versions import Since
 
 CALLBACK_SIGNAL = "standfast.callback"
 
@@ -26,7 +31,7 @@ class Hint(NamedTuple):
 
     seen: int
     events_seen: int
-    #: The Unix time at which the code received the last entry.
+    #: The real Unix time at which the code received the last entry. `starts` count from it.
     time: float
     position: str
     label: str
@@ -51,10 +56,6 @@ class Hint(NamedTuple):
         point = int(seen), int(events_seen), float(time)
         return Hint(*point, position, label, captures, seen.startswith("+"), tuple(parts[7:]))
 
-    @property
-    def tokens(self) -> tuple[str, ...]:
-        return (self.label, *self.captures.constants, *self.captures.others)
-
 
 class Call:
     """`target` and `identity` form the fingerprint. `convert` turns the output into the result."""
@@ -73,6 +74,8 @@ class Call:
         identity = getattr(identity, "identity", identity)
         content = canonical(target, identity)
         self.fingerprint, self.size = digest(content), len(content)
+        #: For the wait for a signal, the name and key of that.
+        self.topic = self.fingerprint
         self.can_share = (
             self.size >= SHARED_BYTES_MIN and type(identity) is dict and target == step["uses"]
         )
@@ -98,7 +101,7 @@ class Call:
         self.id = ""
         #: Its scopes and its name.
         self.path: tuple[str, ...] = (name,)
-        #: Its place in its branch, that branch's label, and what its closure captures.
+        #: Its place in its branch, an adapter's name for its caller, and what its closure captures.
         self.position, self.label, self.captures = "", "", Captures()
         #: Whether its own output lists its changes to an agent's context, even if there are none.
         self.lists_changes = False
@@ -109,8 +112,8 @@ class Call:
         self.overtakes: list[str] = []
         #: True for a cleanup step that was pending when the function was cancelled.
         self.is_shielded = False
-        #: True if a stream's reader made it in the background, and the stream could not wait.
-        self.is_overtaken = False
+        #: The branch that has created it, which may have passed it to another.
+        self.origin: object = None
         self.task: asyncio.Task[Any] | None = None
         self.bases: tuple[Base, ...] = ()
         self.state: Base | None = None
@@ -121,8 +124,9 @@ class Call:
         return self.id.rpartition("-")[0]
 
     @property
-    def tokens(self) -> tuple[str, ...]:
-        return (self.label, *self.captures.constants, *self.captures.others)
+    def is_recorded(self) -> bool:
+        """Whether it is a closure or method whose entry may have changes to the task's data."""
+        return bool(self.closure and self.closure.own_code is not None)
 
     @property
     def is_sensitive(self) -> bool:
@@ -133,6 +137,14 @@ class Call:
     def may_have_effects(self) -> bool:
         """Whether it runs a handler or a task. Either can send an effect without declaring it."""
         return self.kind != "value" and self.step.get("uses") not in ("timer", "signal")
+
+    def lasts(self, duration: Any) -> Call:
+        """Makes a wait's duration or deadline part of its fingerprint."""
+        if duration is not None and getattr(current.get(), "runtime", 0) >= Since.DURATIONS:
+            with contextlib.suppress(ValueError):  # "1h" equals 3600 seconds.
+                duration = parse_duration(duration) // timedelta(milliseconds=1)
+            self.fingerprint = digest(canonical(self.fingerprint, duration))
+        return self
 
     def message(self) -> Json:
         """Returns the call as an item of a sync request."""

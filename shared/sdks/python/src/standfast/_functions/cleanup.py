@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from typing import TYPE_CHECKING
 
 from .._codec.exceptions import failure_of
@@ -18,8 +17,6 @@ if TYPE_CHECKING:
 
 REFUSALS_MAX = 100
 """Code that keeps catching its cancellation is abandoned after this many calls."""
-
-log = logging.getLogger("standfast")
 
 
 class Cleanup:
@@ -56,7 +53,6 @@ class Cleanup:
         code.ids = CallIds("main", self._prefix)
         code.events_seen += 1
         code.events.release(keep=lambda timer: timer.is_sleep)
-        code.clock_offset = 0
         for call in code.withdraw_calls():
             if call.is_cleanup:
                 call.is_shielded = True
@@ -94,8 +90,6 @@ class Cleanup:
         if (task := asyncio.current_task()) in self._postponed:
             self._postponed.remove(task)
             raise asyncio.CancelledError
-        if call.name not in self._refused:
-            log.warning("task %s: %s", self._code.attempt.claim["task"], _refusal([call.name]))
         self._refused.append(call.name)
         if len(self._refused) >= REFUSALS_MAX:
             self.ended = self.ended or Returned()

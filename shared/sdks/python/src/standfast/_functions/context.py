@@ -16,13 +16,17 @@ from .threads import Branch
 scopes: ContextVar[tuple[str, ...]] = ContextVar("standfast.scopes", default=())
 
 
+class CalledInStep(UsageError):
+    """A step has tried to make a durable call."""
+
+
 def execution_for(name: str) -> Execution:
     """Returns the current function, or explains why `name` cannot be called here."""
     owner = current.get()
     if isinstance(owner, Execution):
         return owner
     if isinstance(owner, AttemptState):
-        raise UsageError(
+        raise CalledInStep(
             f"`{name}` was called inside step {owner.claim['step']}, but only a task can make "
             "durable calls; move the call to the task, or make the caller an @app.task"
         )

@@ -5,7 +5,6 @@ Each method does at most one thing that the code can notice, so that it is idle 
 
 from __future__ import annotations
 
-import logging
 from typing import NoReturn
 
 from .._worker.failure_log import log_failure
@@ -17,8 +16,6 @@ from .execution import Execution
 from .pacing import LOCK_SECONDS, Pacing
 from .replay import Record
 from .starts import Key
-
-log = logging.getLogger("standfast")
 
 
 class Mismatch(Exception):
@@ -40,7 +37,7 @@ class Delivery:
         while milestones and milestones[0].seen <= code.seen:
             if code.cleanup and code.cleanup.precedes(milestones[0][:2]):
                 return
-            _, number, subject = milestones[0]
+            _, number, subject, id = milestones[0]
             if isinstance(subject, Record):
                 if not code.replay.was_made(subject) and await self._pacing.wait_for_code():
                     return
@@ -49,18 +46,25 @@ class Delivery:
             if not code.events.find(subject, is_last_chance=False):
                 if await self._pacing.wait_for_code():
                     return
-            event = code.events.find(subject, is_last_chance=True)
+            event = self._event_of(subject, id)
             is_running = isinstance(event, Job) and not event.inner.done()
             if is_running and code.events.has_running_thread and not code.is_frozen:
                 await self._pacing.pause()
                 return
             milestones.popleft()
             code.events_seen = number + 1
-            if then := code.replay.event_times.pop((code.seen, number), None):
-                code.skip_to(then)
             if event and not is_running and not code.is_frozen:
                 code.events.fire(event)
                 return self._pacing.progressed()
+
+    def _event_of(self, key: Key, id: str) -> Event | None:
+        """Returns `None` if the code has dropped the event. Another duration is a mismatch."""
+        code = self.code
+        event = code.events.find(key, is_last_chance=True)
+        if not event and not code.is_frozen and code.events.is_replaced(key):
+            change = f"ChangedTimer: a timer of {key.delay_ms / 1000:g} s now has another duration"
+            raise Mismatch(id, {"missing": id, "error": change})
+        return event
 
     async def deliver(self, entry: Json) -> None:
         code, id = self.code, entry["step"]
@@ -138,8 +142,10 @@ class Delivery:
                 and await self._pacing.wait_for_code()
             ):
                 return
-            timer = code.events.find(key, is_last_chance=True)
+            timer = self._event_of(key, id)
         code.next_entry()
+        if entry["status"] != "cancelled":
+            code.clock.deliver(entry)
         code.events.settled(id, entry["status"], None if code.is_frozen else timer)
 
     def match_records(self) -> None:
@@ -162,17 +168,13 @@ class Delivery:
         for call in list(replay.unmatched):
             code.release(call)
         while replay.timers:
-            code.events.adopt(*replay.timers.popitem())
+            id, key = replay.timers.popitem()
+            code.events.adopt(id, key and self._event_of(key, id))
         code.end_replay()
 
     def report_swap(self, id: str) -> None:
-        log.warning(
-            "task %s made its closures in another order than before, so %s returned another "
-            "closure's result; iterate over a sorted list instead of a set",
-            self.code.attempt.claim["task"],
-            id,
-        )
-        raise Mismatch(id)
+        cause = "ChangedOrder: closures came in another order; sort a set before you iterate"
+        raise Mismatch(id, {"missing": id, "error": cause})
 
     async def clean_up(self, cleanup: Cleanup) -> bool:
         """Cancels the code at the end of the function's journal. Returns whether it has acted."""

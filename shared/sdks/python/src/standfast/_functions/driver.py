@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import secrets
+import time
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol
@@ -13,15 +15,19 @@ from .._handlers import Handler
 from .._worker.state import AttemptState, Returned
 from ..errors import StandfastError, UsageError
 from ..types import Json
+from .branches import unfinished_branch
 from .cache import Cache
 from .calls import Call
 from .cleanup import Cleanup
+from .clock import Clock
 from .delivery import Delivery, Mismatch
 from .events import DURABLE_TIMERS_MAX, Event, Timer, own_kind
 from .execution import Execution
 from .identity import canonical, digest
+from .old_journals import OldClock
 from .pacing import POLL_SECONDS, Pacing, Restart
 from .signals import Offer
+from .tasks import FunctionTask
 from .versions import RUNTIME, Since
 from .waits import Wait
 
@@ -46,8 +52,9 @@ Local = Mapping[str, tuple[Handler, Any]]
 class Host(Protocol):
     """A worker's connection, or the journal of an offline replay.
 
-    It may also have `is_full` (no slot is free), `skips_time` (suspending takes no time) and
-    `wake()` (resumes the function after its suspension).
+    It may also have `is_full` (no slot is free), `skips_time` (suspending takes no time),
+    `wake()` (resumes the function after its suspension) and `beginning()` (the time and the seed
+    with which a function starts).
     """
 
     cache: Cache
@@ -63,6 +70,10 @@ class Host(Protocol):
 
     def hand_back(self) -> None:
         """Cancels the attempt so that another worker continues it."""
+
+
+def _beginning() -> tuple[int, str]:
+    return time.time_ns() // 1_000_000, secrets.token_hex(16)
 
 
 class _Detached(Exception):
@@ -181,6 +192,8 @@ class Driver:
     async def _start(self, main: Callable[[], Awaitable[Any]]) -> None:
         """Reads the journal, and starts the code."""
         code = self.code
+        now_ms, seed = getattr(self._host, "beginning", _beginning)()
+        code.clock, code.beginning = Clock(now_ms, seed), {"started_at_ms": now_ms, "seed": seed}
         if self._attempt.claim["attempt"] > 1:
             first = await self._sync({"describe": True})
             while self._is_behind:
@@ -192,6 +205,11 @@ class Driver:
                 settled = {entry["step"] for entry in code.entries}
                 open |= {id: it for id, it in described.items() if id not in settled}
             code.replay.load(code.entries, open, first.get("delivered", 0))
+            if "seed" in first:
+                code.beginning = {name: first[name] for name in code.beginning}
+                code.clock = Clock(first["started_at_ms"], first["seed"])
+            elif code.entries or open:
+                code.clock = OldClock(now_ms, seed, code.entries, open)
         code.start(main)
         self._pacing.progressed()
 
@@ -202,6 +220,9 @@ class Driver:
         if code.runtime < Since.HINTS and code.entries and not code.returned:
             await self._pacing.finish_short_waits()
         code.changed.clear()
+        if isinstance(code.clock, OldClock) and (id := code.clock.unrepeatable):
+            cause = "OldJournal: it has values that only the SDK which recorded them can replay"
+            raise Mismatch(id, {"missing": id, "error": cause})
         if code.returned and not code.is_frozen:
             code.freeze(code.returned)
             is_success = not code.returned.error and not code.cleanup
@@ -316,7 +337,9 @@ class Driver:
             # Only the journal has the fingerprint of a call whose arguments have changed.
             if response.get("position") == code.received and id not in code.replay.ids:
                 entry = {"step": id, "status": "succeeded", "fingerprint": call.fingerprint}
-                code.receive({**entry, "output": response.get("output")})
+                code.receive(
+                    {**entry, "output": response.get("output"), "at_ms": response["at_ms"]}
+                )
             else:
                 self._is_behind = True
                 if call.is_cancelled:  # It could not be cancelled while it ran.
@@ -436,6 +459,9 @@ class Driver:
             )
         ready: list[tuple[Call, Handler]] = []
         for call in batch:
+            if call.kind == "continue" and isinstance(call.task, FunctionTask):
+                if self.code.is_new(call) and (error := unfinished_branch(self.code, call.task)):
+                    raise error
             self._attach_starts(call)
             del self.code.unsent[call.id]
             if call.id in self.code.replay.ids or call.id in self.code.open:
@@ -572,7 +598,8 @@ class Driver:
             if not await self._pacing.pause():
                 return
         self.code.waits.give_up()
-        self.code.warn_of_unsent_publications()
+        if not self.code.is_frozen and (error := self.code.unsent_publication()):
+            return self.code.finish(Returned(error=error))
         self._notifications = self.code.notifications
         await self._sync({"suspend": True})
         self._refusals += 1
@@ -582,6 +609,8 @@ class Driver:
         code = self.code
         request["from"], request["recorded"] = code.received, code.recorded
         request["runtime"], request["cleanup"] = RUNTIME, self._cleanup_steps
+        if "calls" in request and not code.recorded:
+            request |= code.beginning
         if self._definition.is_pinned:
             request["pinned"] = True
         if local:

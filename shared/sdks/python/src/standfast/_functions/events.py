@@ -8,6 +8,7 @@ fires costs no request of its own. A timer that is pending at a suspension becom
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import heapq
@@ -22,11 +23,10 @@ from typing import TYPE_CHECKING, Any
 from .._transport.loops import settle
 from .._worker.state import Returned
 from .calls import Call
-from .clock import Run
-from .origins import Origin, calling_library, current_origin, origin
+from .clock import task_clock, thread_clock
+from .origins import current_origin, origin
 from .starts import Key, Starts
-from .streams import note_work
-from .tasks import OwnFuture
+from .tasks import OwnFuture, current_branch
 from .versions import Since
 from .waits import Wait
 
@@ -50,6 +50,9 @@ BACKOFF_SECONDS_MAX = 3600
 """A polling loop would use up the task's steps during a long wait. After it has woken the function
 this often without any result, its short or long timers are delayed, by up to this duration."""
 
+JITTER_MS = 50
+"""How far the same duration could differ in earlier releases, which read a real clock."""
+
 _OWN_ID = re.compile(r"(?:^|\.)asyncio\.(timer|events)-\d+$")
 
 
@@ -59,12 +62,12 @@ def own_kind(id: str) -> str | None:
 
 
 class Timer(asyncio.TimerHandle):
-    def __init__(self, events: Events, key: Key, series: str, when: float, *call: Any) -> None:
+    def __init__(self, events: Events, key: Key, delay: float, *call: Any) -> None:
         callback, args, context = call
-        super().__init__(when, callback, args, events.code.loop, context)
+        #: When it ends by the code's clock, and by the loop's.
+        self.end_micros, self.due = events.code.clock.after(delay), events.now() + delay
+        super().__init__(self.end_micros / 1e6, callback, args, events.code.loop, context)
         self.key, self.call, self._events = key, call, events
-        #: Shared by the timers of one kind in one branch, whose positions are consecutive.
-        self.series = series
         self.is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
         self.is_short = key.delay_ms < SHORT_SECONDS * 1000
         self.is_short_sleep = self.is_sleep and self.is_short
@@ -72,14 +75,13 @@ class Timer(asyncio.TimerHandle):
         self.id = ""
         #: The loop's own timer, once the function no longer decides when it fires.
         self.native: asyncio.TimerHandle | None = None
-        #: How much earlier the replay has set it than the original run did.
-        self.postponed_seconds = 0.0
 
     __hash__ = object.__hash__
     __eq__ = object.__eq__
 
-    def when(self) -> float:
-        return super().when() + self.postponed_seconds
+    def move_start(self, time_ms: int) -> None:
+        self.due += (time_ms - self.key.time_ms) / 1000
+        self.key = self.key._replace(time_ms=time_ms)
 
     def cancel(self) -> None:
         asyncio.Handle.cancel(self)
@@ -125,10 +127,6 @@ class Events:
         self.wakes = 0
         #: The events that have happened but are not recorded, by the number of entries seen.
         self.unrecorded: dict[int, list[list[Any]]] = {}
-        #: The clock readings that belong to the same records.
-        self._readings: dict[int, list[Run]] = {}
-        #: The Unix time in milliseconds at which the code continued after each of those events.
-        self._times: dict[int, list[int]] = {}
         self.starts = Starts()
         self._heap: list[tuple[float, int, Timer]] = []
         self._numbers = itertools.count()
@@ -138,23 +136,25 @@ class Events:
         self.running_jobs: dict[Job, None] = {}
         #: Every event that the code has created during a replay, even if it is over.
         self._by_position: dict[str, Event] = {}
-        self._groups: defaultdict[tuple[object, ...], list[Event]] = defaultdict(list)
+        #: The same, by the entries seen and the duration.
+        self._groups: defaultdict[tuple[int, int], list[Event]] = defaultdict(list)
 
     def now(self) -> float:
-        """Returns `loop.time()` as the code sees it."""
-        return self.code.outside.copy().run(self.code.loop.time) + self.code.clock_offset
+        """Returns the real time of the loop."""
+        return self.code.outside.copy().run(self.code.loop.time)
 
-    def add_timer(
-        self, delay: float, callback: Any, args: Any, context: Any, elapsed: float
-    ) -> Timer:
-        """The key includes the `elapsed` part of a timeout, so a replay gets the same duration."""
-        duration, delay = (min(max(it, 0), DELAY_SECONDS_MAX) for it in (delay + elapsed, delay))
-        name = getattr(callback, "__name__", "")
-        key = self._key(f"{name} {delay < SHORT_SECONDS}", round(duration * 1000))
-        key = key._replace(time_ms=key.time_ms - round(elapsed * 1000))
-        series = f"{current_origin().path} {name}"
+    def time_ms(self) -> int:
+        """Returns the real Unix time."""
+        return round(self.code.outside.copy().run(time.time) * 1000)
+
+    def add_timer(self, delay: float, callback: Any, args: Any, context: Any) -> Timer:
+        delay, name = min(max(delay, 0), DELAY_SECONDS_MAX), getattr(callback, "__name__", "")
+        delay_ms, has_duration = round(delay * 1000), self.code.runtime >= Since.DURATIONS
+        key = self._key(f" {name} {delay_ms if has_duration else delay < SHORT_SECONDS}", delay_ms)
         context = contextvars.copy_context() if context is None else context
-        timer = Timer(self, key, series, self.now() + delay, callback, args, context)
+        timer = Timer(self, key, delay, callback, args, context)
+        if timer.is_sleep and (task := current_branch()):
+            task.next_wait = Wait.SLEEP
         self.timers[timer] = None
         self._remember(timer)
         if not self.is_durable:
@@ -162,7 +162,7 @@ class Events:
         elif delay < DELAY_SECONDS_MAX:
             if len(self._heap) > 2 * len(self.timers) + 64:
                 self._rebuild_heap()
-            heapq.heappush(self._heap, (timer.when(), next(self._numbers), timer))
+            heapq.heappush(self._heap, (timer.due, next(self._numbers), timer))
             if self.stores_starts:
                 self.starts.unstored[timer] = None
         return timer
@@ -172,25 +172,35 @@ class Events:
         return self.code.runtime >= Since.TIMER_STARTS and not self.skips_time
 
     def _rebuild_heap(self) -> None:
-        self._heap = [(it.when(), number, it) for _, number, it in self._heap if it in self.timers]
+        self._heap = [(it.due, number, it) for _, number, it in self._heap if it in self.timers]
         heapq.heapify(self._heap)
 
     def add_job(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
         is_thread = executor is None or isinstance(executor, ThreadPoolExecutor)
-        if is_thread and self.code.runtime >= Since.NATIVE_EVENTS:
+        own = current_origin().branch(" NoneType") if is_thread else None
+        if own and self.code.runtime >= Since.NATIVE_EVENTS:
             # With the function's context, a step that the thread calls is recorded.
+            clock = (task_clock() or self.code.clock).fork()
+            # `to_thread` enters a context of its own, which it has copied already.
+            given = getattr(getattr(function, "func", None), "__self__", None)
             context = contextvars.copy_context()
-            context.run(origin.set, Origin.of(current_origin(), None))
+            if isinstance(given, contextvars.Context):
+                given.run(thread_clock.set, clock)
+            context.run(origin.set, own)
+            context.run(thread_clock.set, clock)
             function = functools.partial(context.run, function)
         if not self.is_durable:
             return submit(executor, function, *args)
-        job = self._track(submit(executor, function, *args))
+        job = self._track(submit(executor, function, *args), "")
+        if own:
+            own.is_withdrawn = job.outer.cancelled
         self.code.waits.add(job, Wait.IO)
         return job.outer
 
     async def await_thread(self, work: Awaitable[Any]) -> Any:
         """Awaits a thread that a library manages, and makes its end an event."""
-        job = self._track(OwnFuture(loop=self.code.loop))
+        job = self._track(OwnFuture(loop=self.code.loop), "anyio")
+        token = thread_clock.set((task_clock() or self.code.clock).fork())
         try:
             try:
                 ended = Returned(await work)
@@ -200,37 +210,29 @@ class Events:
             return (await job.outer).unwrap()
         finally:
             job.outer.cancel()
+            with contextlib.suppress(ValueError):  # The garbage collector is closing it.
+                thread_clock.reset(token)
 
     @property
     def has_running_thread(self) -> bool:
         return len(self.running_jobs) > self.code.waits.blocked_threads
 
-    def _track(self, inner: asyncio.Future[Any]) -> Job:
-        job = Job(self._key("job", -1), inner)
+    def _track(self, inner: asyncio.Future[Any], library: str) -> Job:
+        job = Job(self._key(f"{library} job", -1), inner)
         self._jobs += 1
         self.running_jobs[job] = None
         self._remember(job)
-        note_work(job.outer)
         job.inner.add_done_callback(lambda _: self._job_ended(job))
         job.outer.add_done_callback(lambda _: self._job_delivered(job))
         return job
 
     def _key(self, kind: str, delay_ms: int) -> Key:
-        own = current_origin()
-        position = own.position(f"{calling_library()} {kind}")
-        return Key(position, own.label, self.code.seen, self.time_ms(), delay_ms)
-
-    def time_ms(self) -> int:
-        return round((time.time() + self.code.clock_offset) * 1000)
+        return Key(current_origin().position(kind), self.code.seen, self.time_ms(), delay_ms)
 
     def _remember(self, event: Event) -> None:
         if self.code.is_catching_up:
-            key = event.key
-            self._by_position[key.position] = event
-            self._groups[key.seen, key.delay_ms].append(event)
-            self._groups[key.seen, key.delay_ms, key.label].append(event)
-            if isinstance(event, Timer):
-                self._groups[key.seen, key.delay_ms, event.series].append(event)
+            self._by_position[event.key.position] = event
+            self._groups[event.key.seen, event.key.delay_ms].append(event)
 
     def _job_ended(self, job: Job) -> None:
         code = self.code
@@ -265,7 +267,7 @@ class Events:
 
     def has_timer_within(self, seconds: float) -> bool:
         timers = filter(None, [self.earliest()]) if self.is_durable else self.timers
-        return any(timer.when() - self.now() < seconds for timer in timers) and seconds > 0
+        return any(timer.due - self.now() < seconds for timer in timers) and seconds > 0
 
     def due(self) -> Event | None:
         """Returns an event that can happen now, or else sets an alarm for the next timer."""
@@ -273,7 +275,7 @@ class Events:
             return next(iter(self.finished))
         if not (timer := self.earliest()):
             return None
-        if (remaining := timer.when() - self.now()) <= 0:
+        if (remaining := timer.due - self.now()) <= 0:
             return timer
         if self._alarm_for is not timer:
             self.disarm()
@@ -292,43 +294,28 @@ class Events:
 
     def fire(self, event: Event) -> None:
         self.code.expect_activity()
-        self.code.clock.note_progress()
         if isinstance(event, Job):
             self.finished.pop(event, None)
             event.deliver()
         elif event in self.timers:
             self.remove(event)
-            if self.is_durable:  # anyio compares the clock with its deadline.
-                self.code.clock_offset += max(event.when() - self.now() + 1e-6, 0)
+            self.code.clock.advance(event.end_micros)
             self.code.call_soon(*event.call)
 
     def fire_and_record(self, event: Event) -> None:
         code = self.code
         self.unrecorded.setdefault(code.seen, []).append([code.events_seen, str(event.key)])
-        self._times.setdefault(code.seen, []).append(self.time_ms())
         code.events_seen += 1
         self.fire(event)
         if len(self.unrecorded[code.seen]) >= RECORD_EVENTS_MAX:
             self.record()
-
-    def unrecorded_readings(self) -> list[Run]:
-        """Returns the list to which the code's next clock reading is added."""
-        seen = self.code.seen
-        if len(self._readings.get(seen, ())) >= RECORD_EVENTS_MAX:
-            self.record()
-        self.unrecorded.setdefault(seen, [])
-        return self._readings.setdefault(seen, [])
 
     def record(self) -> None:
         """Puts the unrecorded events ahead of the unsent calls, which may depend on them."""
         # A rewind withdraws calls by `seen`, so each value of it has its own record.
         records = []
         for seen, events in self.unrecorded.items():
-            args: dict[str, Any] = {"seen": seen, "events": events}
-            if readings := self._readings.pop(seen, None):
-                args["clock"] = readings
-            if times := self._times.pop(seen, None):
-                args["times"] = times
+            args = {"seen": seen, "events": events}
             records.append(self._call("events", {"args": args}, "value", seen))
         self._send(records)
         self.unrecorded.clear()
@@ -348,7 +335,7 @@ class Events:
         timers = [timer for timer in earliest if not timer.id][: max(room, 0)]
         calls = []
         for timer in timers:
-            seconds = timer.key.delay_ms / 1000 if self.skips_time else timer.when() - self.now()
+            seconds = timer.key.delay_ms / 1000 if self.skips_time else timer.due - self.now()
             excess = self.wakes - FREE_WAKES[timer.is_short]
             if excess >= 0 and self.code.has_calls and timer.key.seen > self.code.last_result:
                 seconds = max(seconds, _backoff(excess))
@@ -385,34 +372,28 @@ class Events:
     def find(self, key: Key, *, is_last_chance: bool) -> Event | None:
         """Returns the event of this run that a recorded key stands for."""
         event = self._by_position.get(key.position)
-        if isinstance(event, Timer):
-            event = self._shifted(key, event) or event
-        if event and event.key.label == key.label:
+        jitter_ms = 0 if self.code.runtime >= Since.DURATIONS else JITTER_MS
+        if event and abs(event.key.delay_ms - key.delay_ms) <= jitter_ms:
             return event
-        siblings = self._groups.get((key.seen, key.delay_ms, key.label))
-        if event and not siblings:  # Only the arguments of its branch have changed.
-            return event
-        if not is_last_chance:
-            return None
-        # The branches were started in another order, or the code has changed.
-        similar = siblings or self._groups.get((key.seen, key.delay_ms), [])
-        return min(similar, key=self._is_over, default=None)
+        # Its branch has been renamed, or was started in another order.
+        others = self._groups.get((key.seen, key.delay_ms), []) if is_last_chance else []
+        return min(others, key=self._is_over, default=None)
 
-    def _shifted(self, key: Key, timer: Timer) -> Event | None:
-        """Returns the key's timer if an added or skipped one has moved `timer` to its position."""
-        is_plausible = timer in self.timers or timer.key.seen == key.seen
-        if is_plausible and timer.key.delay_ms == key.delay_ms:
-            return None
-        similar = self._groups.get((key.seen, key.delay_ms, timer.series), ())
-        return next((it for it in reversed(similar) if it in self.timers), None)
+    def is_replaced(self, key: Key) -> bool:
+        """Whether the code has set a new timer where it used to set one that `find` misses."""
+        recorded = self.code.replay.timer_keys
+        return key.delay_ms >= 0 and any(
+            timer.key.seen == key.seen
+            and not any(self.find(it, is_last_chance=True) is timer for it in recorded)
+            for timer in self.timers
+        )
 
     def _is_over(self, event: Event) -> bool:
         return event.outer.done() if isinstance(event, Job) else event not in self.timers
 
-    def adopt(self, id: str, key: Key | None) -> None:
+    def adopt(self, id: str, timer: Event | None) -> None:
         """Connects an open `timer` call to its timer, or cancels it."""
-        timer = key and self.find(key, is_last_chance=True)
-        if not key or not isinstance(timer, Timer) or timer not in self.timers or timer.id:
+        if not isinstance(timer, Timer) or timer not in self.timers or timer.id:
             self.code.cancelled.add(id)
             return
         timer.id, self.calls[id] = id, timer
@@ -431,12 +412,7 @@ class Events:
         keys = self.code.replay.timer_starts
         if self._by_position:
             found = ((self.find(key, is_last_chance=True), key) for key in keys)
-            stored = (
-                (timer, key)
-                for timer, key in found
-                if isinstance(timer, Timer)
-                if timer.id or not self.stores_starts or timer.key.has_timing_of(key)
-            )
+            stored = ((timer, key) for timer, key in found if isinstance(timer, Timer))
             self.starts.restore(stored, self.code.seen, self.time_ms())
             self._rebuild_heap()
         keys.clear()
@@ -459,7 +435,7 @@ class Events:
             job.deliver()
 
     def _release(self, timer: Timer) -> None:
-        call_later, delay = self.code.loop.call_later, timer.when() - self.now()
+        call_later, delay = self.code.loop.call_later, timer.due - self.now()
         timer.native = self.code.outside.copy().run(call_later, delay, self.fire, timer)
 
 

@@ -5,24 +5,26 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-import logging
-import math
 import sys
-import time
+import threading
 import weakref
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from typing import Any
 
 from .._codec.exceptions import failure_of
+from .._handlers import Handler
+from .._own_data.captures import captures
+from .._own_data.recordings import Recording, has_changes, record_call, without_changes
 from .._transport.loops import settle
 from .._worker.state import AttemptState, Returned, current
 from ..errors import CallError, UsageError
 from ..types import Json
 from .abandoned import AbandonedCalls
+from .branches import overtaken_branch, unfinished_branch
 from .calls import CALLBACK_SIGNAL, Call, Hint
-from .captures import captures
 from .cleanup import Cleanup
+from .clock import Clock, released_clock, thread_clock
 from .events import Events, own_kind
 from .identity import CallIds
 from .origins import current_origin, origin
@@ -31,9 +33,9 @@ from .replay import Record, Replay
 from .scheduler import Scheduler
 from .sharing import BASES_MAX, Base
 from .signals import Signals
-from .streams import note_call
 from .tasks import FunctionTask, OwnFuture
 from .versions import RUNTIME, Since
+from .waits import Wait
 
 TEARDOWN_CALLS_MAX = 100
 """Discarded code that keeps catching its cancellation is left waiting after this many calls."""
@@ -42,7 +44,8 @@ TASK_BYTES = 4 << 10
 THREAD_BYTES = 256 << 10
 """Estimates of the memory that a waiting branch uses."""
 
-log = logging.getLogger("standfast")
+local = threading.local()
+"""Has the `branch` in a thread of a synchronous function."""
 
 
 class Execution(Scheduler):
@@ -51,7 +54,9 @@ class Execution(Scheduler):
     def __init__(self, attempt: AttemptState, definition: Any, seed: int) -> None:
         super().__init__(seed)
         self.attempt, self.definition = attempt, definition
-        self.background.function = definition.function
+        self.clock: Clock
+        #: The `started_at_ms` and `seed` that the server stores with the first call.
+        self.beginning: Json = {}
         self.ids = CallIds(attempt.claim["step"])
         #: The version of the replay rules under which the journal is recorded.
         self.runtime = RUNTIME
@@ -81,8 +86,6 @@ class Execution(Scheduler):
         self.open: set[str] = set()
         #: How many entries have been delivered, and how many events since the last of them.
         self.seen = self.events_seen = 0
-        #: The value of `seen` after the last entry of one of the code's own calls.
-        self.last_result = 0
         #: The number of threads of a synchronous function, and those that are not in a call.
         self.threads = 0
         self.running_threads: set[object] = set()
@@ -93,6 +96,8 @@ class Execution(Scheduler):
         self.refused_scopes: dict[str, UsageError] = {}
         self.patches: dict[tuple[str, ...], bool] = {}
         self.returned: Returned | None = None
+        #: The branches that a stream has left behind since the last result. See `stream_ended`.
+        self.overtaken: list[FunctionTask] = []
         #: True until the code has reached the end of what earlier attempts recorded.
         self.is_catching_up = False
         #: Once set, the code gets no more results and its calls are ignored.
@@ -102,8 +107,10 @@ class Execution(Scheduler):
         self.unread: list[str] = []
         self.notifications = 0
         self._is_unwinding = self._is_closed = False
-        #: The Unix time of the last entry, on the code's clock.
+        #: The real Unix time at which the code received the last entry.
         self.delivered_at = 0.0
+        #: Those of the pending closures and methods.
+        self._recordings: dict[Recording, None] = {}
         self._passed_over: dict[str, Json] = {}
         #: The IDs that calls have given up for those of their records, by stem.
         self._spare_ids: dict[str, deque[str]] = {}
@@ -136,7 +143,7 @@ class Execution(Scheduler):
     def can_catch_up(self) -> bool:
         """Whether the calls that other attempts have made since the suspension were sequential.
 
-        Only a replay repeats their timers, clock readings and order of concurrent calls.
+        Only a replay repeats their timers and their order of concurrent calls.
         """
         known = self.calls.keys() | self.events.calls.keys()
         for index, entry in enumerate(self.entries, self.seen):
@@ -150,24 +157,24 @@ class Execution(Scheduler):
         """Returns the calls that the code is waiting for."""
         return [c for c in (*self.calls.values(), *self.replay.unmatched) if not c.is_cancelled]
 
-    def call_later(
-        self, delay: float, callback: Any, args: Any, context: Any, elapsed: float = 0.0
-    ) -> Any:
+    def call_later(self, delay: float, callback: Any, args: Any, context: Any) -> Any:
         if self._is_closed:
             return None
         if self.is_suspended and self.events.is_durable:
             self.notify()
-        return self.events.add_timer(delay, callback, args, context, elapsed)
+        return self.events.add_timer(delay, callback, args, context)
 
     def run_in_executor(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
         return self.events.add_job(submit, executor, function, args)
 
-    def advance_stream(self) -> None:
-        if self.returned or (self.cleanup and self.cleanup.ended):
-            return  # An agent that the code has left behind must not proceed to its tools.
-        # The latest goes first, because it may belong to the check of an earlier one.
-        if any(it.advance(self) for it in sorted(self.streams, key=lambda it: -it.number)):
-            self.expect_activity()
+    def branch_kind(self, name: str) -> str:
+        """A library's tasks come and go with its connections, so each name has its own counter."""
+        return name if self.runtime >= Since.NAMED_BRANCHES else " coroutine"
+
+    def timer_branch(self) -> Any:
+        """Returns the `Branch` that can wait for a timer in place of the caller's `time.sleep`."""
+        is_timer = self.runtime >= Since.DURATIONS and not self._is_closed
+        return is_timer and not asyncio._get_running_loop() and getattr(local, "branch", None)
 
     def start(self, code: Callable[[], Awaitable[Any]]) -> None:
         async def main() -> None:
@@ -178,28 +185,15 @@ class Execution(Scheduler):
 
         self.is_catching_up = bool(self.replay.ids)
         self.events.is_durable = self.runtime >= Since.NATIVE_EVENTS
-        if (then := self.replay.time_at(0)) is not None:
-            self.clock_offset = min(then - time.time(), 0)
-        self._advance_clock()
+        self.delivered_at = self.events.time_ms() / 1000
         context = contextvars.copy_context()
         context.run(current.set, self)
         context.run(origin.set, None)
+        context.run(thread_clock.set, None)
         self.main = self.create_task(main(), None, context)
-
-    def _advance_clock(self) -> None:
-        """Replays the passing of time too, so that a timeout keeps its original deadline."""
-        if self.clock_offset < 0:
-            then = self.replay.time_at(self.seen) if self.is_catching_up else None
-            self.skip_to(then or math.inf)
-        self.delivered_at = time.time() + self.clock_offset
-
-    def skip_to(self, then: float) -> None:
-        """Moves the code's clock forward to a Unix time, but not beyond the present."""
-        self.clock_offset = max(self.clock_offset, min(then - time.time(), 0))
 
     def end_replay(self) -> None:
         self.is_catching_up = False
-        self.clock_offset = max(self.clock_offset, 0)
         self.events.end_replay()
 
     def finish(self, returned: Returned) -> None:
@@ -230,7 +224,7 @@ class Execution(Scheduler):
 
     def identify(self, call: Call, path: tuple[str, ...]) -> None:
         """Numbers a call. One that brings its own ID is matched by that alone."""
-        call.path = path
+        call.path, call.origin = path, origin.get()
         self.attempt.is_sensitive |= call.is_sensitive
         call.is_cleanup |= call.kind == "step" and call.step["uses"] in self.cleanup_steps
         if (self.cleanup or self.is_catching_up) and (error := sys.exc_info()[1]):
@@ -239,8 +233,7 @@ class Execution(Scheduler):
             return
         call.id = self.ids.next(*path)
         if self.runtime >= Since.HINTS:
-            own = current_origin()
-            call.position, call.label = own.position(call.stem), own.label
+            call.position = current_origin().position(call.stem)
             if call.closure:
                 call.captures = captures(call.closure.function)
 
@@ -248,26 +241,57 @@ class Execution(Scheduler):
         """Makes a call and waits for its result."""
         self.unawaited.pop(call.id, None)
         if self.is_frozen and not self._outlives_return(call):
-            if call.is_cleanup and self.returned and not self.returned.error:
-                log.warning(
-                    "task %s has returned, so %s was not run; wait for the branch that calls it",
-                    self.attempt.claim["task"],
-                    call.id,
-                )
             await self.halt()
         if self.cleanup:
             await self.cleanup.admit(call)
+        elif self.overtaken and (error := overtaken_branch(self, asyncio.current_task())):
+            self.finish(Returned(error=error))  # An agent could pass an exception to its model.
+            await self.halt()
         if entry := self._passed_over.pop(call.id, None):
-            return call.result(entry)
+            return call.result(without_changes(entry)[0] if call.is_recorded else entry)
         call.entry, call.task = OwnFuture(loop=self.loop), asyncio.current_task()
+        if call.closure and call.is_recorded:
+            return await self._perform_recorded(call, call.closure)
+        return await self._wait_for(call, call.result)
+
+    async def _perform_recorded(self, call: Call, handler: Handler) -> Any:
+        recording, changes = record_call(self, lambda: call.id, handler.own_code), None
+        if recording.roots:
+            handler.recording, self._recordings[recording] = recording, None
+            if self.replay.has_changes:  # The replay has to see the task's own changes until then.
+                recording.join()
+        try:
+            entry, changes = await self._wait_for(call, without_changes)
+        finally:
+            self._recordings.pop(recording, None)
+            try:
+                recording.leave(changes)
+            except UsageError as error:
+                self.finish(Returned(error=error))  # Otherwise `except Exception` would carry on.
+                raise
+        return call.result(entry)
+
+    def own_id(self, id: str) -> str:
+        """Returns the present ID of the call that a record belongs to."""
+        record = self.replay.records.get(id)
+        return call.id if record and (call := self.replay.find(record)) else id
+
+    async def _wait_for(self, call: Call, convert: Callable[[Json], Any]) -> Any:
         self.abandoned.add(call)
         self.submit(call)
-        note_call(call)
+        if isinstance(call.task, FunctionTask):
+            if call.kind == "step" and call.step["uses"] == "signal":
+                call.task.next_wait = Wait.SIGNAL
+            if call.origin is not call.task.origin:
+                call.task.note_passed_call()
         while True:
             try:
                 if self._is_signal(call) and isinstance(call.task, FunctionTask):
                     return await self.signals.receive(call, call.task)
-                return call.result(await call.entry)
+                entry = await call.entry
+                if own_clock := thread_clock.get():
+                    own_clock.deliver(entry)
+                return convert(entry)
             except asyncio.CancelledError:
                 if self._is_closed or not (call.is_shielded and call.task):
                     if self.is_suspended and getattr(
@@ -379,6 +403,10 @@ class Execution(Scheduler):
     def receive(self, entry: Json) -> None:
         self.entries.append(entry)
         self.signals.expect(entry)
+        if not self.replay.has_changes and has_changes(entry):
+            self.replay.has_changes = not getattr(self.calls.get(entry["step"]), "has_run", False)
+            for recording in self._recordings if self.replay.has_changes else ():
+                recording.join()
         self.open.discard(entry["step"])
 
     def next_entry(self) -> Json:
@@ -386,7 +414,7 @@ class Execution(Scheduler):
         self.seen, self.events_seen = self.seen + 1, 0
         self.replay.records.pop(entry["step"], None)
         self.replay.timers.pop(entry["step"], None)
-        self._advance_clock()
+        self.delivered_at = self.events.time_ms() / 1000
         self.expect_activity()
         return entry
 
@@ -394,7 +422,8 @@ class Execution(Scheduler):
         """Passes the next entry to the code."""
         entry = self.next_entry()
         self.last_result, self.events.wakes = self.seen, 0
-        self.clock.note_progress()
+        self.clock.deliver(entry)
+        self.overtaken = []
         self._output_bytes += len(exact_bytes(entry.get("output")))
         call = self.drop(entry["step"])
         if call and call.is_cancelled and call.may_have_effects and entry["status"] != "cancelled":
@@ -434,28 +463,16 @@ class Execution(Scheduler):
 
     def freeze(self, returned: Returned) -> None:
         """Stops the remaining branches after the code has returned."""
-        if not returned.error and not self.cleanup and (id := self._forgotten_call()):
-            returned.error = UsageError(
-                f"call {id} was never awaited; in an async task, await every durable call"
-            )
+        if not returned.error and not self.cleanup:
+            returned.error = self._unfinished_work()
         if not returned.error and not self.cleanup and not self.signals.is_passed_on:
-            self._warn_of_unread_signals()
+            self.unread += self.signals.unreceived()
         self.unread_calls = self.abandoned.take_all()
         if not returned.error:
             for call in self.pending_calls():
                 if call.is_interruptible:
                     self.cancel(call)
         self.is_frozen = True
-
-    def _warn_of_unread_signals(self) -> None:
-        if unread := self.signals.unreceived():
-            self.unread += unread
-            log.warning(
-                "task %s: %s returned without receiving the signal of %s; no wait was left for it",
-                self.attempt.claim["task"],
-                self.definition.name,
-                ", ".join(unread),
-            )
 
     def unwind_branches(self) -> None:
         """Cancels the branches that are left after the return, and runs their cleanup steps."""
@@ -474,36 +491,26 @@ class Execution(Scheduler):
         for task in self.tasks:
             task.cancel()
 
-    def warn_of_unsent_publications(self) -> None:
-        """A forgotten `await` fails the task only when it returns, which may be weeks later."""
-        for id in self.publications & self.unawaited.keys():
-            log.warning(
-                "task %s is waiting, but clients cannot see %s, because it was never awaited",
-                self.attempt.claim["task"],
-                id,
-            )
-        self.publications.clear()
+    def unsent_publication(self) -> UsageError | None:
+        """Otherwise a forgotten `await` would fail the task only when it returns, weeks later."""
+        forgotten, self.publications = self.publications & self.unawaited.keys(), set()
+        is_refused = forgotten and self.runtime >= Since.FINISHED_BRANCHES
+        return _never_awaited(min(forgotten)) if is_refused else None
 
-    def _forgotten_call(self) -> str | None:
+    def _unfinished_work(self) -> UsageError | None:
         for id, coroutine in self.unawaited.items():
             if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
-                return id
-        # Returning would cancel it, unlike a call that can start at once.
-        for call in self.pending_calls() if self.runtime >= Since.UNWINDING else ():
-            if call.is_overtaken:
-                return call.id
-            if call.step.get("approval", False) is not False:
-                if isinstance(task := call.task, FunctionTask) and not task.was_used:
-                    if task is not self.main:
-                        return call.id
-        return None
+                return _never_awaited(id)
+        if self.signals.is_passed_on:  # The driver has checked it before the next task began.
+            return None
+        return overtaken_branch(self, self.main) or unfinished_branch(self, self.main)
 
     def close(self) -> None:
         """Discards the code. Its `finally` blocks run, but their calls do not."""
         self.is_frozen, self.is_suspended, self._is_closed = True, False, True
         self._teardown_calls = TEARDOWN_CALLS_MAX * (len(self.tasks) + 1)
         self.events.release()
-        self.clock_offset = 0
+        self.clock = released_clock()
         self.cancel_tasks()
         self._break_cycles()
 
@@ -522,3 +529,7 @@ class Execution(Scheduler):
         arguments += max((base.size for base in self._bases), default=0)
         branches = len(self.tasks) * TASK_BYTES + self.threads * THREAD_BYTES
         return self._output_bytes + arguments + branches
+
+
+def _never_awaited(id: str) -> UsageError:
+    return UsageError(f"call {id} was never awaited; in an async task, await every durable call")

@@ -26,6 +26,7 @@ from .execution import Execution
 from .task_middleware import around_task
 from .threads import Branch
 from .values import Arguments, channel_here, input_channel, output_channel
+from .versions import Since
 
 
 class StepHandler(Handler):
@@ -137,11 +138,15 @@ class StepHandler(Handler):
                 f"the input of {self.name}({names}) must be an object of its arguments{detail}"
             ) from None
         channel = input_channel(_claim())
-        # A step may have been called by a function of runtime version 1, which sends no markers.
-        is_step = self.defaults is None
+        # A function of runtime version 1 sends no markers.
+        may_guess = getattr(self.context and self.context.get(current), "runtime", 0) == 1
+        is_step, parameters = self.defaults is None, self.signature.parameters
+        unset = {name for name, it in parameters.items() if it.default is None}
         return {
-            name: decode(
-                item, self._type(name), name, channel, may_guess=is_step, may_be_edited=is_step
+            name: None
+            if item is None and name in unset
+            else decode(
+                item, self._type(name), name, channel, may_guess=may_guess, may_be_edited=is_step
             )
             for name, item in value.items()
         }
@@ -179,6 +184,8 @@ class ClosureHandler(InlineHandler):
     def __init__(self, function: Callable[..., Any], name: str, result_type: Any) -> None:
         super().__init__(function, name)
         self._channel = channel_here(Channel.CALL)
+        if getattr(current.get(), "runtime", 0) >= Since.CLOSURE_CHANGES:
+            self.own_code = function
         if result_type:
             self.output_type = result_type
 

@@ -1,4 +1,4 @@
-"""Every change that the SDK makes to asyncio and anyio. Outside a function, none has an effect."""
+"""The changes to asyncio and anyio that the scheduler needs. They affect only functions."""
 
 from __future__ import annotations
 
@@ -12,11 +12,21 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from .._worker.state import current
-from .background import spawned
-from .streams import is_background
+from .clock import task_clock
+from .tasks import FunctionTask, current_branch
+from .waits import Wait, are_own
 
 if TYPE_CHECKING:
     from .execution import Execution
+
+_PRIMITIVES: dict[type, Wait] = {
+    asyncio.Lock: Wait.LOCK,
+    asyncio.Semaphore: Wait.LOCK,
+    asyncio.Event: Wait.IO,
+    asyncio.Condition: Wait.IO,
+    asyncio.Queue: Wait.QUEUE,
+}
+"""What a wait for each means if the function shares it with other code."""
 
 
 def intercept(loop: asyncio.AbstractEventLoop) -> None:
@@ -38,17 +48,30 @@ def _wrap_asyncio() -> None:
     # `as_completed` and `wait` start coroutines in the order of a set, which is that of their
     # addresses. Shadowing the built-in in their module also reaches names that were imported early.
     vars(asyncio.tasks)["set"] = _set
-    for kind in (asyncio.Lock, asyncio.Semaphore, asyncio.Event, asyncio.Condition, asyncio.Queue):
+    for kind, wait in _PRIMITIVES.items():
         _track_instances(kind)
-        _allow_new_loop(kind)
+        _track_waits(kind, wait)
+    _name_wait(
+        asyncio.tasks, "_wait", lambda _, futures: Wait.JOIN if are_own(futures) else Wait.IO
+    )
+    if sys.version_info >= (3, 11):
+        _name_wait(asyncio.TaskGroup, "__aexit__", lambda *_: Wait.JOIN)
+    _track_gathering(vars(asyncio.tasks)["_GatheringFuture"])
 
 
 @functools.cache
 def _wrap_anyio() -> None:
+    def lock(code: Execution, primitive: Any) -> Wait:
+        return code.waits.for_primitive(primitive, Wait.LOCK)
+
     with contextlib.suppress(ImportError, AttributeError):  # Its waits then count as I/O.
         module = importlib.import_module("anyio._backends._asyncio")
         for kind in (module.Lock, module.Semaphore, module.CapacityLimiter):
             _track_instances(kind)
+            _name_wait(kind, "acquire", lock)
+        _name_wait(module.TaskGroup, "__aexit__", lambda *_: Wait.JOIN)
+        for name in ("receive", "send"):  # These wait for an event that the function has created.
+            _name_wait(module.SocketStream, name, lambda *_: Wait.IO)
         run = module.AsyncIOBackend.run_sync_in_worker_thread.__func__
 
         async def run_in_thread(*args: Any, **kwargs: Any) -> Any:
@@ -60,16 +83,48 @@ def _wrap_anyio() -> None:
         module.AsyncIOBackend.run_sync_in_worker_thread = classmethod(run_in_thread)
 
 
-def _allow_new_loop(kind: Any) -> None:
-    """Lets a module's lock outlive the loop that it was bound to. Each test has a new loop."""
-    get_loop = getattr(kind, "_get_loop", None)
+def _name_wait(holder: Any, name: str, wait_for: Callable[[Execution, Any], Wait]) -> None:
+    """Tells the scheduler what a coroutine function waits for, given its first argument."""
+    function = getattr(holder, name)
 
-    def rebinding(self: Any) -> Any:
-        if _owner() and self._loop and self._loop.is_closed():
-            self._loop = None
-        return get_loop and get_loop(self)
+    @functools.wraps(function)
+    async def waiting(first: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if not (task := current_branch()):
+            return await function(first, *args, **kwargs)
+        outer, task.enclosing_wait = task.enclosing_wait, wait_for(task.code, first)
+        try:
+            return await function(first, *args, **kwargs)
+        finally:
+            task.enclosing_wait = outer
 
-    kind._get_loop = rebinding
+    setattr(holder, name, waiting)
+
+
+def _track_waits(kind: Any, if_shared: Wait) -> None:
+    """A primitive asks for its loop only when it is about to wait."""
+    get_loop = kind._get_loop
+
+    def noting(self: Any) -> Any:
+        if task := current_branch():
+            task.next_wait = task.code.waits.for_primitive(self, if_shared)
+            if self._loop and self._loop.is_closed():  # Each test has a new loop.
+                self._loop = None
+        return get_loop(self)
+
+    kind._get_loop = noting
+
+
+def _track_gathering(kind: Any) -> None:
+    """Lets a task see whether a `gather` has stopped waiting for it."""
+    initialize = kind.__init__
+
+    def tracking(self: Any, children: Any, **options: Any) -> None:
+        initialize(self, children, **options)
+        for child in children if _owner() else ():
+            if isinstance(child, FunctionTask):
+                child.gathered_by(self)
+
+    kind.__init__ = tracking
 
 
 def _track_instances(kind: Any) -> None:
@@ -82,6 +137,7 @@ def _track_instances(kind: Any) -> None:
         if owner := _owner():
             with contextlib.suppress(TypeError):  # It is unhashable, and so counts as shared.
                 owner.waits.primitives.add(self)
+            owner.waits.latest_primitive = self
 
     kind.__init__ = tracking
 
@@ -96,9 +152,11 @@ def _wrap_loop(loop: Any) -> None:
         return owner if is_function and owner.loop is loop else None
 
     def call_soon(callback: Any, *args: Any, context: Any = None) -> Any:
-        if owner := owner_of(context):
-            return owner.call_soon(callback, args, context)
-        return soon(callback, *args, context=context)
+        # The application runs this for each of its own awaits, so that path is as short as can be.
+        if (current.get() if context is None else context.get(current)) is not None:
+            if owner := owner_of(context):
+                return owner.call_soon(callback, args, context)
+        return soon(callback, *args, context=context) if args else soon(callback, context=context)
 
     def call_later(delay: float, callback: Any, *args: Any, context: Any = None) -> Any:
         owner = owner_of(context)
@@ -106,27 +164,24 @@ def _wrap_loop(loop: Any) -> None:
         return timer or later(delay, callback, *args, context=context)
 
     def call_at(when: float, callback: Any, *args: Any, context: Any = None) -> Any:
-        timer = None
-        if owner := owner_of(context):
-            now = time()
-            elapsed = owner.clock.since_reading(now)
-            timer = owner.call_later(when - now, callback, args, context, elapsed)
-        return timer or at(when, callback, *args, context=context)
+        owner, own_clock = owner_of(context), owner_of(None) and task_clock()
+        if not (owner or own_clock):
+            return at(when, callback, *args, context=context)
+        delay = when - (own_clock.read() / 1e6 if own_clock else clock())
+        if timer := owner and owner.call_later(delay, callback, args, context):
+            return timer
+        context = contextvars.copy_context() if context is None else context
+        return contextvars.Context().run(at, clock() + delay, callback, *args, context=context)
 
-    def time() -> float:
-        now: float = clock()
-        owner = owner_of(None)
-        return owner.clock.read(owner, now, sys._getframe(1)) if owner else now
+    def time() -> Any:
+        if current.get() is not None and owner_of(None) and (own_clock := task_clock()):
+            return own_clock.read() / 1e6
+        return clock()
 
     def create_task(coro: Any, **options: Any) -> Any:
         if owner := owner_of(options.get("context")):
             return owner.create_task(coro, options.get("name"), options.get("context"))
-        task = spawn(coro, **options)
-        background = None if options.get("context") else spawned.get(None)
-        if background and is_background(task):
-            background.tasks.add(task)
-            task.add_done_callback(background.tasks.discard)
-        return task
+        return spawn(coro, **options)
 
     def run_in_executor(executor: Any, func: Callable[..., Any], *args: Any) -> Any:
         if owner := owner_of(None):

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import itertools
-import sys
 from collections import defaultdict
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from typing import Any
 
-from .captures import arguments_token
 from .identity import token
 
 origin: ContextVar[Origin | None] = ContextVar("standfast.origin", default=None)
@@ -17,39 +15,26 @@ origin: ContextVar[Origin | None] = ContextVar("standfast.origin", default=None)
 class Origin:
     """A task or thread. Only it advances its counters, so other branches cannot disturb them."""
 
-    def __init__(self, path: str, label: str) -> None:
-        #: Derived from the order in which it and its ancestors were started.
-        self.path = path
-        #: Derived from their arguments. It tells branches apart that are started in a set's order.
-        self.label = label
+    def __init__(self, path: str, parent: Origin | None = None) -> None:
+        #: Derived from the kinds of it and its ancestors, and the order in which they were started.
+        self.path, self.parent = path, parent
+        #: Whether the code has cancelled it, or has left it behind in a race.
+        self.is_withdrawn: Callable[[], bool] = bool
         self._counters: defaultdict[str, itertools.count[int]] = defaultdict(itertools.count)
 
-    @staticmethod
-    def of(parent: Origin | None, coroutine: Any) -> Origin:
-        if parent is None:
-            return Origin("", "")
-        arguments = arguments_token(coroutine)
-        label = token(parent.label, arguments) if arguments else parent.label
-        return Origin(parent.position(f"{calling_library()} {type(coroutine).__name__}"), label)
+    def branch(self, kind: str) -> Origin:
+        return Origin(self.position(kind), self)
 
     def position(self, kind: str) -> str:
         """Names the next call, timer or task of a kind that this branch creates."""
         return token(self.path, kind, str(next(self._counters[kind])))
 
+    def lineage(self) -> Iterator[Origin]:
+        own: Origin | None = self
+        while own:
+            yield own
+            own = own.parent
+
 
 def current_origin() -> Origin:
-    return origin.get() or Origin("", "")
-
-
-def calling_library() -> str:
-    """Returns the installed package that is calling asyncio, if it is one.
-
-    A library's tasks and timers come and go with its connections, so they are counted separately.
-    """
-    frame = sys._getframe(1)
-    while frame.f_globals.get("__name__", "").startswith(("asyncio.", "standfast.")):
-        if frame.f_code.co_name == "_run" or not frame.f_back:  # The callback began here.
-            return ""
-        frame = frame.f_back
-    is_installed = "-packages" in frame.f_code.co_filename
-    return str(frame.f_globals.get("__package__")).partition(".")[0] if is_installed else ""
+    return origin.get() or Origin("")

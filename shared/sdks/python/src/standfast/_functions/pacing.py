@@ -175,7 +175,7 @@ class Pacing:
         is_locked = code.waits.has(Wait.LOCK) or (is_full and code.waits.has(Wait.QUEUE))
         if is_locked and (is_overdue or code.events.wakes > 1):
             if self._host.cache.release_locks(threads_only=False):
-                log.warning(
+                log.info(
                     "task %s is waiting for a lock, so the suspended tasks give up theirs until "
                     "they resume; to limit a step across tasks, use @app.step(concurrency=…)",
                     code.attempt.claim["task"],

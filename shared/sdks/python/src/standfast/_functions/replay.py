@@ -1,21 +1,21 @@
 """What earlier attempts recorded, and which of the code's calls each record belongs to.
 
 The order in which parallel branches make their calls can differ in a replay, for example if they
-share a lock with other tasks or are started from a set. So a record goes to the call with its
-fingerprint that has the most captured values in common with it, and then to the same branch.
+share a lock with other tasks or are started from a set. So a record goes to the call with its name
+and arguments that has its place in the same branch. A closure's captured values stand in for its
+arguments where they repeat exactly.
 """
 
 from __future__ import annotations
 
-import bisect
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from .._own_data.captures import Captures
 from ..types import Json
 from .calls import Call, Hint
 from .changes import ChangedCalls
-from .clock import Run
 from .events import own_kind
 from .starts import Key, starts_of
 
@@ -41,6 +41,8 @@ class Milestone(NamedTuple):
     seen: int
     events_seen: int
     subject: Record | Key
+    #: The call that has recorded it.
+    id: str
 
 
 class Replay:
@@ -51,10 +53,10 @@ class Replay:
         self.timers: dict[str, Key | None] = {}
         self.ids: set[str] = set()
         self.milestones: deque[Milestone] = deque()
-        #: The Unix time of each event, by the entries and events that came before it.
-        self.event_times: dict[tuple[int, int], float] = {}
         #: The keys of the timers whose starts are stored.
         self.timer_starts: list[Key] = []
+        #: Those, and the keys of the events that have fired.
+        self.timer_keys: list[Key] = []
         #: The furthest point that the code is known to have reached, if the journal tells.
         self.frontier: tuple[int, int] | None = None
         #: The most entries that the code had seen when it set a timer that became a call.
@@ -64,15 +66,14 @@ class Replay:
         #: A record that went to the wrong closure.
         self.swapped: str | None = None
         self.changes = ChangedCalls()
+        #: Whether the journal has changes that steps have made to the task's own data.
+        self.has_changes = False
         self._positions: set[str] = set()
-        self._times: list[tuple[int, float]] = []
-        #: The clock readings that have yet to be repeated, latest first, by the entries seen.
-        self._readings: dict[int, list[Run]] = {}
         self._by_id: dict[str, Call] = {}
         self._by_position: dict[str, Call] = {}
-        self._by_token: defaultdict[tuple[str, ...], dict[Call, None]] = defaultdict(dict)
+        self._by_request: defaultdict[tuple[object, ...], dict[Call, None]] = defaultdict(dict)
         #: The records that went to a closure with other captured values, by the recorded ones.
-        self._displaced: dict[tuple[str, ...], str] = {}
+        self._displaced: dict[tuple[str, object], str] = {}
 
     def load(self, entries: Iterable[Json], open: Mapping[str, Json], delivered: int) -> None:
         milestones: list[Milestone] = []
@@ -81,12 +82,9 @@ class Replay:
             if (kind := own_kind(id)) == "events":
                 output = fields["output"]
                 for number, text in output["events"]:
-                    milestones.append(Milestone(output["seen"], number, self._key(text)))
-                for event, time_ms in zip(output["events"], output.get("times", ()), strict=False):
-                    self.event_times[output["seen"], event[0]] = time_ms / 1000
+                    self.timer_keys.append(fired := Key.parse(text))
+                    milestones.append(Milestone(output["seen"], number, fired, id))
                 self.timer_starts += map(Key.parse, output.get("starts", ()))
-                for run in output.get("clock", ()):
-                    self._readings.setdefault(output["seen"], []).append(list(run))
             elif kind == "timer":
                 key = Key.parse(fields["hint"]) if fields.get("hint") else None
                 self.last_timer = max(self.last_timer, key.seen if key else -1)
@@ -97,55 +95,32 @@ class Replay:
                 record = self.records[id] = Record.of(id, fields)
                 self.changes.note(id, fields)
                 if hint := record.hint:
-                    milestones.append(Milestone(hint.seen, hint.events_seen, record))
-                    self._times.append((hint.seen, hint.time))
+                    milestones.append(Milestone(hint.seen, hint.events_seen, record, id))
                     self._positions.add(hint.position)
                     self.timer_starts += starts_of(hint)
-        self._times += ((key.seen, key.time_ms / 1000) for key in self.timer_starts)
-        self._times.sort()
-        for runs in self._readings.values():
-            runs.sort(reverse=True)
+        self.timer_keys += self.timer_starts
         milestones.sort(key=lambda it: (it.seen, it.events_seen, isinstance(it.subject, Key)))
         self.milestones.extend(milestones)
-        points = [(seen, number + isinstance(it, Key)) for seen, number, it in milestones[-1:]]
+        points = [(seen, number + isinstance(it, Key)) for seen, number, it, _ in milestones[-1:]]
         if points or delivered or self.last_timer >= 0:
             self.frontier = max([*points, (max(delivered, self.last_timer), 0)])
-
-    def _key(self, text: str) -> Key:
-        key = Key.parse(text)
-        self._times.append((key.seen, key.time_ms / 1000))
-        return key
-
-    def time_at(self, seen: int) -> float | None:
-        """Returns the Unix time at which the code had seen that many entries, or a later one."""
-        index = bisect.bisect_left(self._times, (seen, 0))
-        return self._times[index][1] if index < len(self._times) else None
-
-    def next_reading(self, seen: int) -> int | None:
-        """Returns the next recorded clock reading at that point, as a Unix time in microseconds."""
-        if not (runs := self._readings.get(seen)):
-            return None
-        micros, count = runs.pop()
-        if count > 1:
-            runs.append([micros + 1, count - 1])
-        return micros
 
     def add(self, call: Call) -> None:
         self.unmatched[call], self._by_id[call.id] = None, call
         if call.position:
             self._by_position[call.position] = call
-            for key in _keys(call.stem, call.fingerprint, call.tokens):
-                self._by_token[key][call] = None
+            for key in _requests(call.stem, call.fingerprint, call.captures):
+                self._by_request[key][call] = None
 
     def remove(self, call: Call) -> None:
         del self.unmatched[call]
         self._by_id.pop(call.id, None)
         if call.position:
             self._by_position.pop(call.position, None)
-            for key in _keys(call.stem, call.fingerprint, call.tokens):
-                self._by_token[key].pop(call, None)
-                if not self._by_token[key]:
-                    del self._by_token[key]
+            for key in _requests(call.stem, call.fingerprint, call.captures):
+                del self._by_request[key][call]
+                if not self._by_request[key]:
+                    del self._by_request[key]
 
     def was_made(self, record: Record) -> bool:
         if record.id not in self.records:
@@ -165,16 +140,14 @@ class Replay:
         )
 
     def find(self, record: Record) -> Call | None:
-        """Returns the best call with the record's fingerprint, or the one with its ID."""
+        """Returns the call that a record belongs to, or without a hint, the one with its ID."""
         if not (record.fingerprint and record.hint and record.hint.position):
             return self._by_id.get(record.id)
-        tokens = record.hint.tokens
-        own = self._by_position.get(record.hint.position)
-        candidates = [own] if own and own.fingerprint == record.fingerprint else []
-        if not candidates or candidates[0].tokens != tokens:
-            groups = (self._by_token.get(k) for k in _keys(record.stem, record.fingerprint, tokens))
-            candidates += (next(iter(group)) for group in groups if group)
-        return max(candidates, key=lambda call: len({*call.tokens} & {*tokens}), default=None)
+        in_place = self._by_position.get(record.hint.position), self._by_id.get(record.id)
+        for key in _requests(record.stem, record.fingerprint, record.hint.captures):
+            if calls := self._by_request.get(key):
+                return next((it for it in in_place if it in calls), next(iter(calls)))
+        return None
 
     def find_changed(self, record: Record) -> Call | None:
         """Returns the call that seems to have replaced a recorded one."""
@@ -188,10 +161,10 @@ class Replay:
         self.records.pop(record.id, None)
         if not record.hint or not record.fingerprint:
             return
-        for recorded, own in zip(record.hint.captures, call.captures, strict=True):
-            if recorded and recorded != own:
-                self._check_swap(call, own)
-                self._displaced[(record.stem, *recorded)] = record.id
+        own, recorded = self._captured(call.captures), self._captured(record.hint.captures)
+        for other in own - recorded:
+            self.swapped = self.swapped or self._displaced.get((call.stem, other))
+        self._displaced.update(((record.stem, it), record.id) for it in recorded - own)
 
     def check_swap(self, call: Call) -> None:
         """Notices a closure whose result has gone to an earlier one.
@@ -199,15 +172,14 @@ class Replay:
         That closure's captured values differed from its record's, which a deployment may cause.
         Only when the recorded values turn up again is it clear that the order has changed.
         """
-        if self._displaced:
-            for tokens in call.captures:
-                self._check_swap(call, tokens)
+        for value in self._captured(call.captures) if self._displaced else ():
+            self.swapped = self.swapped or self._displaced.get((call.stem, value))
 
-    def _check_swap(self, call: Call, tokens: tuple[str, ...]) -> None:
-        self.swapped = self.swapped or self._displaced.get((call.stem, *tokens))
+    def _captured(self, captures: Captures) -> set[object]:
+        """A variable that parallel steps change lags in a replay, so it proves nothing alone."""
+        return {*filter(None, captures), *(() if self.has_changes else captures.constants)}
 
 
-def _keys(stem: str, fingerprint: str, tokens: tuple[str, ...]) -> Iterable[tuple[str, ...]]:
-    """Returns the groups of similar calls, from the most specific one."""
-    groups = dict.fromkeys([tokens, *((token,) for token in tokens), ()])
-    return [(stem, fingerprint, *group) for group in groups]
+def _requests(stem: str, fingerprint: str, captures: Captures) -> Iterable[tuple[object, ...]]:
+    """Returns the identity of a call with its captured values, and without them."""
+    return (stem, fingerprint, captures.constants or captures.others), (stem, fingerprint)

@@ -13,12 +13,12 @@ from abc import ABC, abstractmethod
 from collections import deque
 from typing import Any, Protocol
 
-from .background import Background
-from .clock import Clock
+from .._transport.loops import settle
 from .interception import intercept
 from .origins import Origin, origin
-from .streams import Stream, note_task, pass_causes
-from .tasks import FunctionTask
+from .random_hooks import cover_randomness
+from .tasks import FunctionTask, coroutine_name
+from .time_hooks import cover_time
 from .waits import Waits
 
 TURNS_MAX = 1000
@@ -55,17 +55,18 @@ class Scheduler(ABC):
         self.changed = asyncio.Event()
         #: For callbacks that act on the function from outside.
         self.outside = contextvars.Context()
-        #: How far the function's `loop.time()` is ahead of the loop's. Negative during a replay.
-        self.clock_offset = 0.0
-        self.clock = Clock()
-        #: The model streams that are waiting to hand over their next delta.
-        self.streams: dict[Stream, asyncio.Future[None]] = {}
-        self.streams_begun = 0
-        self.background = Background()
+        #: The callback that is running.
+        self.callback: Any = None
+        #: The length of the journal up to the last entry of one of the code's own calls.
+        self.last_result = 0
+        #: Resolved, one at a time, when nothing else can run.
+        self.when_idle: deque[asyncio.Future[None]] = deque()
         self._seed = seed
-        self._ready: deque[tuple[asyncio.Handle, object]] = deque()
+        self._ready: deque[tuple[asyncio.Handle, Any]] = deque()
         self._is_scheduled = self._is_paused = False
         self._turns = 0
+        cover_time()
+        cover_randomness()
         intercept(self.loop)
 
     @abstractmethod
@@ -83,17 +84,14 @@ class Scheduler(ABC):
         """Learns of an exception that has ended a task."""
 
     @abstractmethod
-    def advance_stream(self) -> None:
-        """Lets one of `streams` continue, if any can."""
+    def branch_kind(self, name: str) -> str:
+        """Returns the counter of the branches whose coroutines have a name."""
 
     def call_soon(
         self, callback: Any, args: Any, context: contextvars.Context | None
     ) -> asyncio.Handle:
-        owner = getattr(callback, "__self__", None)
-        if self.streams_begun and context is not None:
-            pass_causes(context, owner)
         handle = asyncio.Handle(callback, args, self.loop, context)
-        self._ready.append((handle, owner))
+        self._ready.append((handle, callback))
         self._schedule()
         return handle
 
@@ -101,9 +99,9 @@ class Scheduler(ABC):
         self, coroutine: Any, name: str | None, context: contextvars.Context | None
     ) -> FunctionTask:
         parent = origin.get() if context is None else context.get(origin)
-        task = FunctionTask(coroutine, self.loop, name, context, Origin.of(parent, coroutine))
+        own = parent.branch(self.branch_kind(coroutine_name(coroutine))) if parent else Origin("")
+        task = FunctionTask(coroutine, self.loop, name, context, own)
         task.use_hash(self._seed)
-        note_task(task)
         _alive[id(task)], self.tasks[task] = task, None
         asyncio.Task.add_done_callback(task, self._forget, context=task.context)
         return task
@@ -119,9 +117,13 @@ class Scheduler(ABC):
     def is_spinning(self) -> bool:
         return self._turns >= TURNS_MAX
 
+    @property
+    def _has_settled(self) -> bool:
+        return not self._ready or self.is_spinning
+
     async def idle(self) -> None:
         """Lets the code run until all its branches wait."""
-        while self._is_paused or (self._ready and not self.is_spinning):
+        while self._is_paused or not self._has_settled:
             self.changed.clear()
             await self.changed.wait()
 
@@ -151,12 +153,13 @@ class Scheduler(ABC):
                 if self._is_paused or not self._ready:
                     break
                 self._turn()
-                if self.streams and not self._is_paused and (not self._ready or self.is_spinning):
-                    self.advance_stream()
+                while self.when_idle and not self._is_paused and self._has_settled:
+                    self.expect_activity()
+                    settle(self.when_idle.popleft(), None)
             for observer in self.observers:
                 observer.after_code()
         finally:
-            self._is_scheduled = False
+            self._is_scheduled, self.callback = False, None
             if not self._ready:
                 self._turns = 0
             elif not self._is_paused:
@@ -167,11 +170,11 @@ class Scheduler(ABC):
     def _turn(self) -> None:
         self._turns += 1
         for _ in range(len(self._ready)):
-            handle, owner = self._ready.popleft()
+            handle, self.callback = self._ready.popleft()
             if not handle.cancelled():
-                if type(owner) is FunctionTask:
-                    self.waits.touch(owner)
-                self.clock.begin_callback()
+                if type(task := getattr(self.callback, "__self__", None)) is FunctionTask:
+                    task.last_result = self.last_result
+                    self.waits.touch(task)
                 handle._run()
             if self._is_paused:
                 return

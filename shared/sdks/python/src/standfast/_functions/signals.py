@@ -78,24 +78,24 @@ class _Receipt:
         task.can_be_abandoned |= self.is_result_of(task)
         # A task that returns nothing of the signal has put it to use itself.
         if self.is_result_of(task) or not (result is None or isinstance(result, bool)):
-            self.signals.unread.setdefault(self.signal.call.fingerprint, {})[task] = self
+            self.signals.unread.setdefault(self.signal.call.topic, {})[task] = self
 
     def task_read(self, task: FunctionTask) -> None:
-        if task not in self.signals.unread.get(self.signal.call.fingerprint, ()):
+        if task not in self.signals.unread.get(self.signal.call.topic, ()):
             return
-        _discard(self.signals.unread, self.signal.call.fingerprint, task)
+        _discard(self.signals.unread, self.signal.call.topic, task)
         if isinstance(reader := asyncio.current_task(), FunctionTask):
             self.signals.hand_to(reader, self.signal, self.wait, self.value)
 
     def task_raced(self, task: FunctionTask) -> None:
         """Takes the signal back, so that it cannot beat an older one that the race waits for."""
-        is_unread = task in self.signals.unread.get(self.signal.call.fingerprint, ())
+        is_unread = task in self.signals.unread.get(self.signal.call.topic, ())
         if is_unread and self.is_result_of(task):
             self.signals.take_from(task, self.signal)
 
     def task_chosen(self, task: FunctionTask) -> None:
         """Exchanges the signal for an older one that the code has not received either."""
-        signals, name = self.signals, self.signal.call.fingerprint
+        signals, name = self.signals, self.signal.call.topic
         if task not in signals.unread.get(name, ()) or not self.is_result_of(task):
             return
         older = signals.take_older(self.signal, self.wait)
@@ -108,7 +108,7 @@ class _Receipt:
 
 
 class Signals:
-    """Its tables are keyed by fingerprint, which stands for a signal's name and key."""
+    """Its tables are keyed by topic, which stands for a signal's name and key."""
 
     def __init__(self, code: Execution) -> None:
         self._code = code
@@ -149,7 +149,7 @@ class Signals:
     async def receive(self, call: Call, task: FunctionTask) -> Any:
         """Waits for the result of a call that has been made."""
         wait = _Wait(next(self._numbers), call, task)
-        self._waits.setdefault(call.fingerprint, {})[call.entry] = wait
+        self._waits.setdefault(call.topic, {})[call.entry] = wait
         try:
             entry = await call.entry
         except asyncio.CancelledError:
@@ -159,7 +159,7 @@ class Signals:
                 self._code.cancel(wait.call)
             raise
         finally:
-            _discard(self._waits, call.fingerprint, call.entry)
+            _discard(self._waits, call.topic, call.entry)
         value = call.result(entry)
         if wait.signal:
             self.hand_to(task, wait.signal, wait, value)
@@ -175,7 +175,7 @@ class Signals:
 
     def settle(self, call: Call, entry: Json) -> None:
         """Handles the entry of a wait's call."""
-        own = self._waits.get(call.fingerprint, {}).get(call.entry)
+        own = self._waits.get(call.topic, {}).get(call.entry)
         self._coming.pop(call.position, None)
         if own and (own.call is not call or call.entry.done()):
             own = None
@@ -214,7 +214,7 @@ class Signals:
 
     def _consume(self, signal: _Signal) -> None:
         """Takes a signal from the buffer. If its own wait is still open, that needs a new call."""
-        _discard(self._buffered, signal.call.fingerprint, signal)
+        _discard(self._buffered, signal.call.topic, signal)
         own, signal.wait = signal.wait, None
         if own and not own.call.entry.done():
             own.call = self._repeat(own.call)
@@ -233,7 +233,7 @@ class Signals:
         return offers
 
     def _suitable(self, signal: _Signal) -> list[_Wait]:
-        waits = self._waits.get(signal.call.fingerprint, {}).values()
+        waits = self._waits.get(signal.call.topic, {}).values()
         suitable = (it for it in waits if not it.call.entry.done() and signal.suits(it))
         return sorted(suitable, key=lambda it: _rank(it.task))
 
@@ -252,7 +252,7 @@ class Signals:
         return None
 
     def _buffer(self, signal: _Signal) -> None:
-        self._buffered.setdefault(signal.call.fingerprint, {})[signal] = None
+        self._buffered.setdefault(signal.call.topic, {})[signal] = None
 
     def _give(self, signal: _Signal, wait: _Wait) -> None:
         self._handed += 1
@@ -263,7 +263,7 @@ class Signals:
 
     def take_from(self, task: FunctionTask, signal: _Signal) -> None:
         """Returns the signal of a finished task to the buffer."""
-        name = signal.call.fingerprint
+        name = signal.call.topic
         self._buffer(signal)
         receipt = self.unread[name][task]
         _discard(self.unread, name, task)
@@ -272,7 +272,7 @@ class Signals:
 
     def take_older(self, than: _Signal, wait: _Wait) -> _Signal | None:
         """Consumes the oldest signal that is buffered or held by an abandoned task."""
-        name = than.call.fingerprint
+        name = than.call.topic
         holders: dict[_Signal, FunctionTask | None] = dict.fromkeys(self._buffered.get(name, ()))
         for task, receipt in self.unread.get(name, {}).items():
             if task.is_abandoned(self._code.main):

@@ -22,34 +22,25 @@ HINT_BYTES_MAX = 128
 UNSTORED_SECONDS = 10.0
 """While a step runs, a start that no call has carried for this long gets a record of its own."""
 
-JITTER_MS = 50
-"""How far two computations of the same deadline can differ."""
-
 
 class Key(NamedTuple):
     """Identifies an event in a replay."""
 
     position: str
-    label: str
     #: The number of entries that had been delivered when the code created it.
     seen: int
-    #: The Unix time of its creation.
+    #: The real Unix time of its creation.
     time_ms: int
     #: Negative for a thread.
     delay_ms: int
 
     def __str__(self) -> str:
-        return " ".join(map(str, self))
-
-    def has_timing_of(self, other: Key) -> bool:
-        """Whether the durations or deadlines agree. If not, a start may be another timer's."""
-        gap_ms = self.time_ms + self.delay_ms - other.time_ms - other.delay_ms
-        return self.delay_ms == other.delay_ms or abs(gap_ms) <= JITTER_MS
+        return f"{self.position}  {self.seen} {self.time_ms} {self.delay_ms}"
 
     @staticmethod
     def parse(text: str) -> Key:
-        position, label, *numbers = text.split(" ")
-        return Key(position, label, *map(int, numbers))
+        position, _, *numbers = text.split(" ")  # Earlier releases had a label.
+        return Key(position, *map(int, numbers))
 
 
 def starts_of(hint: Hint) -> Iterator[Key]:
@@ -90,13 +81,10 @@ class Starts:
                 yield seen, keys[first : first + limit]
 
     def restore(self, stored: Iterable[tuple[Timer, Key]], seen: int, now_ms: int) -> None:
-        """Postpones the timers that a replay has set too early."""
+        """Gives each timer that a replay has set its stored start, or else starts it now."""
         for timer, key in stored:
             self.unstored.pop(timer, None)
-            # A delay that is computed from a deadline has grown by the time that was skipped.
-            growth_ms = max(timer.key.delay_ms - key.delay_ms, 0)
-            lead_ms = key.time_ms - timer.key.time_ms - growth_ms
-            timer.postponed_seconds = max(timer.postponed_seconds, lead_ms / 1000)
+            timer.move_start(key.time_ms)
         for timer in self.unstored:
-            timer.postponed_seconds = max(now_ms - timer.key.time_ms, 0) / 1000
-            timer.key = timer.key._replace(seen=seen, time_ms=now_ms)
+            timer.move_start(now_ms)
+            timer.key = timer.key._replace(seen=seen)

@@ -5,17 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import functools
 import sys
 import weakref
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from types import BuiltinMethodType
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from .._worker.state import current
 from ..errors import UsageError
 from .origins import Origin, origin
 
+if TYPE_CHECKING:
+    from .execution import Execution
+    from .waits import Wait
+
+_CALL = "Execution.perform"
+
+_AS_COMPLETED = ("as_completed.", "_AsCompletedIterator.")
 _SHIELD_CALLBACKS = ("_log_on_exception", "_clear_awaited_by_callback")
 """From Python 3.13, `asyncio.shield` leaves these on a task that it no longer waits for."""
 
@@ -57,6 +65,15 @@ class FunctionTask(asyncio.Task[Any]):
     has_lost_race = False
     #: True once the code has seen that it has ended.
     was_read = False
+    #: What it waits for until it leaves the current coroutine, and until it next continues.
+    enclosing_wait: Wait | None = None
+    next_wait: Wait | None = None
+    #: True if it is about to wait for a task through a plain future.
+    is_joining = False
+    #: The scheduler's `last_result` when it last ran.
+    last_result = -1
+    _is_settled = False
+    _cancellations = 0
 
     def __init__(
         self,
@@ -67,12 +84,18 @@ class FunctionTask(asyncio.Task[Any]):
         own: Origin,
     ) -> None:
         self.context = contextvars.copy_context() if context is None else context
-        self._origin = own
+        self.origin, self.kind = own, coroutine_name(coroutine)
         #: True if it only awaits a call, and returns its result.
-        self.is_bare = _is_bare(coroutine)
+        self.is_bare = self.kind == "call"
         self._watchers: list[Any] = []
+        #: The future of each `gather` that it is part of, and the queue of each `as_completed`.
+        self._gathers: list[weakref.ref[Any]] = []
+        self._queues: dict[Any, Any] = {}
         creator = asyncio.current_task(loop)
         self._creator = weakref.ref(creator) if isinstance(creator, FunctionTask) else None
+        if self.is_bare and isinstance(creator, FunctionTask):
+            creator.note_passed_call()
+        own.is_withdrawn = self._is_withdrawn
         with contextlib.suppress(RuntimeError):  # The caller shares its running context.
             self.context.run(origin.set, own)
         if sys.version_info >= (3, 11):
@@ -86,14 +109,47 @@ class FunctionTask(asyncio.Task[Any]):
         asyncio has registered the task under its address by now, so equal tasks of other functions
         do not collide there.
         """
-        self._hash = seed ^ int.from_bytes(self._origin.path.encode(), "big") % (2**61 - 1)
+        self._hash = seed ^ int.from_bytes(self.origin.path.encode(), "big") % (2**61 - 1)
 
     def __hash__(self) -> int:
         return id(self) >> 4 if self._hash is None else self._hash
 
+    @property
+    def code(self) -> Execution:
+        code: Any = self.context[current]
+        return code  # type: ignore[no-any-return]
+
+    @property
+    def has_finished(self) -> bool:
+        """Unlike `done`, this does not count as the code's use of the task."""
+        return super().done()
+
+    def note_passed_call(self) -> None:
+        """Notes that it makes or starts a call which it has received as an argument."""
+        self.is_bare |= self.kind == "wait_for"
+
+    def gathered_by(self, future: asyncio.Future[Any]) -> None:
+        self._gathers.append(weakref.ref(future))
+
     def ended(self) -> None:
+        self._is_settled, was_cancelled = True, super().cancelled()
+        self.origin.is_withdrawn = functools.partial(bool, was_cancelled)
         if self.receipt:
+            # Otherwise `asyncio.all_tasks` would poll it, which counts as reading its signal.
+            own, self._hash = self._hash, None
+            vars(asyncio.tasks)["_unregister_task"](self)
+            self._hash = own
             self.receipt.task_ended(self)
+
+    def _is_withdrawn(self) -> bool:
+        if super().done():
+            return super().cancelled()
+        if self._cancellations or self.has_lost_race or self._queues:
+            return True
+        return bool(self._gathers) and not self._is_gathered()
+
+    def _is_gathered(self) -> bool:
+        return any((outer := it()) and not outer.done() for it in self._gathers)
 
     def is_abandoned(self, rival: FunctionTask | None = None) -> bool:
         """Whether nothing waits for this task, although it is not background work.
@@ -125,10 +181,9 @@ class FunctionTask(asyncio.Task[Any]):
         if name.startswith("TaskGroup."):
             return not getattr(owner, "_aborting", False)
         if name.startswith("gather."):
-            outer = _captured(callback, "outer")
-            return outer is None or not outer.done()
-        if name.startswith(("as_completed.", "_AsCompletedIterator.")):
-            queue = getattr(owner, "_done", None) or _captured(callback, "done")
+            return not self._gathers or self._is_gathered()  # A successor has only the callback.
+        if name.startswith(_AS_COMPLETED):
+            queue = self._queues.get(callback)
             was_yielded = super().done() and self not in getattr(queue, "_queue", ())
             return was_yielded or rival is None or callback in rival._watchers
         return not isinstance(callback, BuiltinMethodType)  # Such as a set's `discard`.
@@ -165,12 +220,19 @@ class FunctionTask(asyncio.Task[Any]):
 
     def add_done_callback(self, fn: Any, /, *, context: Any = None) -> None:
         latest = self._current() if self.restart else self
-        if isinstance(latest, FunctionTask) and latest.receipt and _is_asyncio():
+        watcher = fn.callback if isinstance(fn, _Relay) else fn
+        if isinstance(latest, FunctionTask) and latest.receipt and _is_waiter(watcher):
             latest.receipt.task_raced(latest)
         if self.restart:
             return self._current().add_done_callback(_Relay(fn, self), context=context)
-        watcher = fn.callback if isinstance(fn, _Relay) else fn
         self._watchers.append(watcher)
+        if getattr(watcher, "__qualname__", "").startswith(_AS_COMPLETED):
+            self._queues[watcher] = self.code.waits.latest_primitive  # It has just created that.
+        elif isinstance(watcher, functools.partial) and _is_waiter(watcher):
+            if waiter := current_branch():  # It is in `wait_for`, before Python 3.12.
+                waiter.is_joining = True
+                if self.is_bare:
+                    waiter.note_passed_call()
         is_awaited = isinstance(getattr(watcher, "__self__", None), asyncio.Task)
         if is_awaited or not isinstance(watcher, BuiltinMethodType):
             self.was_used = self.can_be_abandoned = True
@@ -193,18 +255,26 @@ class FunctionTask(asyncio.Task[Any]):
         if self.restart:
             self._successor = self._successor or OwnFuture(loop=self.get_loop())
             return self._successor.cancel(msg)
+        self._cancellations += 1
         return super().cancel(msg)
+
+    def uncancel(self) -> int:
+        """A timeout inside the task takes its cancellation back."""
+        self._cancellations = max(self._cancellations - 1, 0)
+        return super().uncancel() if sys.version_info >= (3, 11) else self._cancellations
 
     def cancelled(self) -> bool:
         return self._successor.cancelled() if self._successor else super().cancelled()
 
     def done(self) -> bool:
-        if (
-            sys._getframe(1).f_code.co_name in ("all_tasks", "<setcomp>", "_abort")
-            and _is_asyncio()
-        ):
-            return super().done()
-        return self._poll(is_chosen=not _is_asyncio())
+        """Only a branch of its function can read a task by polling it."""
+        caller = current_branch()
+        if not caller or caller.code is not self.code:
+            return self._successor.done() if self._successor else super().done()
+        if super().done() and not self._is_settled:  # A task group is cancelling its siblings.
+            return True
+        # `asyncio.wait` polls all of its tasks.
+        return self._poll(is_chosen=caller.enclosing_wait is None)
 
     def _poll(self, *, is_chosen: bool) -> bool:
         self.was_used = True
@@ -229,9 +299,13 @@ class FunctionTask(asyncio.Task[Any]):
             return self._successor.result()
         if self.restart:
             raise signal_given_away()
-        # Waking a task that awaits this one calls this too, even if that task is being cancelled.
-        if super().done() and sys._getframe(1).f_code.co_name != "_run":
-            self._read(by_asyncio=_is_asyncio())
+        if super().done() and current_branch():
+            self._read()
+        elif super().done() and (callback := getattr(current.get(), "callback", None)):
+            callback = callback.callback if isinstance(callback, _Relay) else callback
+            # Waking a task that awaits this one calls this too, even if that is being cancelled.
+            if not isinstance(getattr(callback, "__self__", None), asyncio.Task):
+                self._read(by_asyncio=_is_waiter(callback))
         return super().result()
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -263,12 +337,16 @@ class _Relay:
         self.callback(self.task)
 
 
-def _is_bare(awaitable: Any) -> bool:
-    if getattr(awaitable, "cr_code", None) is asyncio.wait_for.__code__ and awaitable.cr_frame:
-        return _is_bare(awaitable.cr_frame.f_locals.get("fut"))
-    if isinstance(awaitable, FunctionTask):
-        return awaitable.is_bare
-    return getattr(awaitable, "__qualname__", "") == "Execution.perform"
+def current_branch() -> FunctionTask | None:
+    """Returns the caller's task if that belongs to a function."""
+    if not getattr(current.get(), "is_scheduler", False) or not asyncio._get_running_loop():
+        return None
+    return task if isinstance(task := asyncio.current_task(), FunctionTask) else None
+
+
+def coroutine_name(coroutine: Any) -> str:
+    name = str(getattr(coroutine, "__qualname__", type(coroutine).__name__))
+    return "call" if name == _CALL else name
 
 
 def _is_waiter(callback: Any) -> bool:
@@ -278,13 +356,3 @@ def _is_waiter(callback: Any) -> bool:
     function = getattr(callback, "func", callback)
     is_builtin = str(getattr(function, "__module__", "")).startswith(("asyncio.", "anyio."))
     return is_builtin and getattr(function, "__name__", "") not in _SHIELD_CALLBACKS
-
-
-def _is_asyncio() -> bool:
-    """Whether asyncio itself called the calling method."""
-    return str(sys._getframe(2).f_globals.get("__name__")).startswith("asyncio.")
-
-
-def _captured(function: Any, name: str) -> Any:
-    names = function.__code__.co_freevars
-    return function.__closure__[names.index(name)].cell_contents if name in names else None

@@ -9,15 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import functools
 import threading
 from collections.abc import Awaitable, Callable
 from queue import SimpleQueue
 from typing import Any
 
 from .._transport.loops import settle
-from .._worker.stacks import current_frames
 from .._worker.state import Returned
-from .execution import Execution
+from .execution import Execution, local
 from .origins import origin
 from .tasks import OwnFuture
 from .versions import Since
@@ -28,7 +28,24 @@ TURN_SECONDS = 1.0
 """How often a running thread is checked for a wait on a lock, and how long it may keep the other
 branches waiting. It may be waiting for one of them."""
 
-_local = threading.local()
+
+@functools.cache
+def _track_semaphores() -> None:
+    """A thread that waits for a permit gives up its turn, because another branch may hold that."""
+    acquire = threading.Semaphore.acquire
+
+    @functools.wraps(acquire)
+    def tracking(self: threading.Semaphore, *args: Any, **kwargs: Any) -> bool:
+        if not (branch := Branch.current()):
+            return acquire(self, *args, **kwargs)
+        branch.is_locked = True
+        try:
+            return acquire(self, *args, **kwargs)
+        finally:
+            branch.is_locked = False
+
+    for name in ("acquire", "__enter__"):
+        setattr(threading.Semaphore, name, tracking)
 
 
 class Branch:
@@ -40,10 +57,13 @@ class Branch:
         self._thread: threading.Thread
         self._watchdog: asyncio.TimerHandle
         self._has_turn = self._is_cancelled = False
+        #: True while its thread is waiting for a semaphore.
+        self.is_locked = False
+        _track_semaphores()
 
     @staticmethod
     def current() -> Branch | None:
-        return getattr(_local, "branch", None)
+        return getattr(local, "branch", None)
 
     def wait(self, work: Awaitable[Any]) -> Any:
         """Blocks the branch's thread while its task awaits `work`."""
@@ -97,9 +117,7 @@ class Branch:
 
     def _check(self, elapsed: float) -> None:
         execution = self._execution
-        frame = current_frames().get(self._thread.ident or 0)
-        caller = frame and frame.f_back
-        is_locked = caller and caller.f_code is threading.Semaphore.acquire.__code__
+        is_locked = self.is_locked
         if not is_locked and elapsed < TURN_SECONDS:
             self._watch(elapsed)
         # Version 1 identifies calls by their order, which overlapping threads would change.
@@ -115,13 +133,15 @@ class Branch:
     def _requested(self, request: Awaitable[Any] | Returned) -> None:
         self._request = request
         self._watchdog.cancel()
+        for observer in self._execution.observers:
+            observer.after_code()
         self._execution.running_threads.remove(self)
         self._execution.waits.forget(self)
         settle(self._yielded, None)
         self._end_turn()
 
     def _main(self, code: Callable[[], Any]) -> None:
-        _local.branch = self
+        local.branch = self
         try:
             self._post(Returned(code()))
         except BaseException as error:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import copy
-import dis
 import functools
 import inspect
-import itertools
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -68,11 +66,6 @@ class ConversationHandler(TaskHandler):
     ) -> None:
         super().__init__(function, name, defaults)
         self._initial = initial
-        if _assigns(inspect.unwrap(self._declared), state := self._state.name):
-            raise TypeError(
-                f"{self.name} assigns to `{state}`, which would not be saved; change it in place, "
-                f"as in `{state}[:] = …`, or use another variable"
-            )
 
     def _bind(self, parameters: list[inspect.Parameter]) -> None:
         super()._bind(parameters)
@@ -156,9 +149,6 @@ class ConversationHandler(TaskHandler):
         is_stopped = bool(execution.cleanup and execution.cleanup.has_begun)
         if turn.transcript:
             turn.transcript.before_save(is_stopped=is_stopped, error=turn.error)
-        for run in turn.runs:
-            if not run.is_external and (is_stopped or turn.error or not run.has_result):
-                run.warn_of_missing_calls()
         packed = pack_state(turn.state, self.state_type)
         may_be_large = 6 * len(exact_bytes(packed)) > STATE_BYTES_MAX  # An escape has six bytes.
         if may_be_large and (size := len(dumps(packed))) > STATE_BYTES_MAX:
@@ -174,17 +164,3 @@ def _copy(data: Any) -> Any:
     if type(data) is dict:
         return {name: it if type(it) is str else _copy(it) for name, it in data.items()}
     return list(map(_copy, data)) if type(data) is list else data
-
-
-def _assigns(function: Any, name: str) -> bool:
-    """Whether a function rebinds a parameter, other than with an in-place operator."""
-    code = getattr(function, "__code__", None)
-    for previous, it in itertools.pairwise(dis.get_instructions(code) if code else ()):
-        if it.opname.startswith(("STORE_FAST", "STORE_DEREF")):
-            names = it.argval if isinstance(it.argval, tuple) else (it.argval,)
-            is_in_place = previous.opname.startswith("INPLACE_") or (
-                previous.opname == "BINARY_OP" and previous.argrepr.endswith("=")
-            )
-            if name in names[: it.opname.count("STORE")] and not is_in_place:
-                return True
-    return False

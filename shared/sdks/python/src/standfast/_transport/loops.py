@@ -10,6 +10,7 @@ import selectors
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
+from contextvars import Context
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -85,7 +86,8 @@ class Mailbox:
         if not self._scheduled:
             self._scheduled = True
             with contextlib.suppress(RuntimeError):
-                self.loop.call_soon_threadsafe(self._deliver)
+                # In the caller's context, the callbacks could get the clock of its task.
+                self.loop.call_soon_threadsafe(self._deliver, context=Context())
 
     def _deliver(self) -> None:
         self._scheduled = False

@@ -20,7 +20,6 @@ from multiprocessing.process import BaseProcess
 from typing import Any
 
 from .._delegation import NO_DELEGATION, Delegation, acting, of_claim
-from .._functions.background import note_thread
 from .state import AttemptState, current
 
 _POOL_METHODS = ("apply_async", "_map_async", "imap", "imap_unordered")
@@ -46,9 +45,6 @@ class Handoff:
 
 _handoff: ContextVar[Handoff | None] = ContextVar("standfast.handoff", default=None)
 _is_submitting = ContextVar("standfast.is_submitting", default=False)
-
-working: dict[int, Handoff] = {}
-"""The threads that are running handed-over work, by identifier."""
 
 pool_jobs: set[Future[Any]] = set()
 """The unfinished work that tasks and steps have handed to executors, as with `to_thread`."""
@@ -138,20 +134,12 @@ class Work:
 
     def __init__(self, handoff: Handoff, function: Callable[..., Any]) -> None:
         self._handoff, self.__wrapped__ = handoff, function
-        self.thread: int | None = None
-        self.has_ended = False
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         token, inherited = _handoff.set(self._handoff), _is_submitting.set(False)
-        if is_outermost := (thread := threading.get_ident()) not in working:
-            working[thread] = self._handoff
-        self.thread = thread
         try:
             return self.__wrapped__(*args, **kwargs)
         finally:
-            self.has_ended = True
-            if is_outermost:
-                del working[thread]
             _is_submitting.reset(inherited)
             _handoff.reset(token)
 
@@ -159,7 +147,7 @@ class Work:
 def _start_thread(handoff: Handoff, start: functools.partial[None]) -> None:
     thread = start.args[0]
     if thread.ident is None:
-        note_thread(work := Work(handoff, thread.run))
+        work = Work(handoff, thread.run)
 
         def run() -> None:
             del thread.run  # Breaks the reference cycle.
@@ -181,7 +169,6 @@ def _add_callback(handoff: Handoff, add: Callable[..., None], fn: Callable[..., 
 def _submit(handoff: Handoff, submit: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     if args:
         args = Work(handoff, args[0]), *args[1:]
-        note_thread(args[0])
     elif "func" in kwargs:
         kwargs["func"] = Work(handoff, kwargs["func"])
     job, step = _hand_over(handoff, functools.partial(submit, *args, **kwargs)), handoff.owner()

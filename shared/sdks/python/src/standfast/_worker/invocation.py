@@ -93,18 +93,41 @@ class Invocation:
         self._context.run(continue_trace, state.claim.get("traceparent"))
         self._task: asyncio.Task[Any] | None = None
         self._attempt: object = None
-        self._cancelled = False
+        self._cancelled = self._is_watched = False
         if handler.takes_attempt:
             self._attempt = AsyncAttempt(state) if handler.awaits_attempt else Attempt(state)
 
     def start(self) -> None:
+        if self._handler.recording:
+            self._executor.mailbox.post(self._begin_recording)
+        else:
+            self._start()
+
+    def _begin_recording(self) -> None:
+        try:
+            self._handler.recording.begin(self._state, is_blocking=not self._handler.is_async)
+        except Exception as error:
+            return self._done(Returned(error=error))
+        if self._handler.is_async:
+            self._start()
+        else:
+            self._state.mailbox.post(self._start)  # Only that loop hands out threads.
+
+    def _end_recording(self, returned: Returned) -> None:
+        try:
+            returned = self._handler.recording.end(returned)
+        except Exception as error:
+            returned = Returned(error=error)
+        self._done(returned)
+
+    def _start(self) -> None:
         if self._handler.is_async:
             self._schedule(self._call)
             return
         try:
             self._executor.run_in_thread(self)
         except RuntimeError as error:  # The system is out of threads.
-            self._done(Returned(error=error))
+            self._finish(Returned(error=error))
 
     def cancel(self) -> None:
         """Cancels a coroutine. A thread cannot be interrupted."""
@@ -154,6 +177,10 @@ class Invocation:
         return code()
 
     async def _finish_call(self, value: Any) -> Returned:
+        if self._handler.recording and not self._is_watched:
+            self._is_watched = True
+            watched: Returned = await self._handler.recording.watched(self._finish_call(value))
+            return watched
         while inspect.isawaitable(value):
             value = await value
         return self._output(value)
@@ -214,7 +241,10 @@ class Invocation:
     def _finish(self, returned: Returned) -> None:
         if os.getpid() != self._state.pid:
             _exit_forked_child(returned.error)
-        self._done(returned)
+        if self._handler.recording:
+            self._executor.mailbox.post(self._end_recording, returned)
+        else:
+            self._done(returned)
 
 
 def _middleware(handler: Handler) -> Sequence[Layer]:

@@ -55,6 +55,8 @@ Perform = Callable[[str, str], Awaitable[Returned]]
 class AttemptState(ABC):
     """One attempt. Its methods run on the mailbox's event loop."""
 
+    #: Distinguishes it from an `Execution`.
+    is_scheduler = False
     #: True for the attempt that runs a durable function's own code.
     is_function = False
     #: The handler's top-level package, for as long as `logging` output belongs to this attempt.

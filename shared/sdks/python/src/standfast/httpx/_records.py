@@ -18,13 +18,11 @@ from .._agents.failures import restored
 from .._codec import clip, encode
 from .._codec.exceptions import FAILURE
 from .._codec.stored_errors import ERROR_HEADERS_BYTES_MAX, safe_headers
+from .._functions.branches import stream_ended
 from .._functions.identity import canonical, digest
-from .._functions.streams import Stream
-from .._functions.versions import Since
-from .._worker.state import current
 from ..errors import StepFailed, UsageError
 from ..types import Json
-from ._replies import Reply, split_events
+from ._replies import Reply
 
 ERROR_BYTES_MAX = 12 << 10
 ERROR_FIELD_BYTES_MAX = 2 << 10
@@ -48,8 +46,7 @@ def store(reply: Reply, body: bytes) -> Json:
         vars(reply.failure)["reply"] = json.dumps(stored | {"body": _error_body(reply, body, room)})
         raise reply.failure
     if reply.is_stream:
-        # A reader may start each tool as it arrives, and waiting would run them one at a time.
-        stored["paced_bytes"] = reply.tool_offsets[0] if len(reply.tool_offsets) > 1 else len(body)
+        stored["is_stream"] = True
     shown = encode(_readable(reply), "response", lossy=True)
     return {"response": shown, **stored, "body": _pack(body), "digest": _digest(shown)}
 
@@ -82,44 +79,17 @@ class _Broken(httpx2.SyncByteStream, httpx2.AsyncByteStream):
             yield data
 
 
-class _Paced(httpx2.SyncByteStream, httpx2.AsyncByteStream):
-    def __init__(self, body: bytes, paced_bytes: int) -> None:
-        self._events, self._rest = split_events(body[:paced_bytes]), body[paced_bytes:]
-        self._pace = Stream(len(self._events))
-        self._is_read = False
-
-    def __iter__(self) -> Iterator[bytes]:
-        self._pace.watch()
-        self._leave_rest()  # The OpenAI client iterates again to drain its connection.
-        for number, part in enumerate([*self._events, self._rest], 1):
-            # A client closes the stream at its last event, without exhausting it.
-            self._is_read |= number >= len(self._events) + bool(self._rest)
-            yield part
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        for part in self:
-            await self._pace.turn()
-            yield part
-
-    def close(self) -> None:
-        self._leave_rest()
-        if self._is_read:
-            self._pace.finish()
-        self._pace.close()
+class _Stored(httpx2.ByteStream):
+    """A client closes its stream once the reader has asked for more than the last event."""
 
     async def aclose(self) -> None:
-        self.close()
-
-    def _leave_rest(self) -> None:
-        if self._is_read and self._rest:
-            self._pace.leave_unpaced()
+        await stream_ended()
 
 
 def _response(stored: Json, headers: dict[str, str]) -> httpx2.Response:
     body = zlib.decompress(base64.b64decode(stored["body"]))
-    runtime = getattr(current.get(), "runtime", 0)
-    is_paced = "paced_bytes" in stored and runtime >= Since.PACED_STREAMS
-    stream = _Paced(body, stored["paced_bytes"]) if is_paced else httpx2.ByteStream(body)
+    is_stream = stored.get("is_stream") or "paced_bytes" in stored  # The latter was its old mark.
+    stream = _Stored(body) if is_stream else httpx2.ByteStream(body)
     return httpx2.Response(stored["status"], headers=stored["head"] | headers, stream=stream)
 
 

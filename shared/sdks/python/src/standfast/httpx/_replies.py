@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 from typing import Any
 
@@ -23,11 +22,6 @@ KEY_CHARS_MIN = 12
 """A shorter API key is a placeholder, and may be an ordinary word."""
 
 
-def split_events(body: bytes) -> list[bytes]:
-    ends = [0, *(it.end() for it in _EVENT_END.finditer(body)), len(body)]
-    return [body[start:end] for start, end in itertools.pairwise(ends) if end > start]
-
-
 class Reply:
     def __init__(
         self, request: ProviderRequest, http: httpx2.Response, call: ModelCall | None
@@ -44,9 +38,6 @@ class Reply:
         self.fields: Json = {}
         #: The deltas of a stream, each with its chunk type.
         self.deltas: list[tuple[str, str]] = []
-        #: The length of the body before each of a stream's tool calls.
-        self.tool_offsets: list[int] = []
-        self._offset = 0
         #: The provider's error, and the exception that stands for it.
         self.error: Json = {}
         self.failure: Exception | None = None
@@ -110,7 +101,6 @@ class Reply:
                 self._fail(error or event)
             elif self._request.adds_usage and event.get("usage") and not event.get("choices"):
                 return b""  # The caller did not ask for it, and may read `choices[0]`.
-        self._offset += len(frame)
         if not (self._is_whole or self.failure):
             return frame
         self.withheld += frame
@@ -136,7 +126,6 @@ class Reply:
             self._call._emit_text(kind, text)
 
     def _emit_tool_call(self, name: str) -> None:
-        self.tool_offsets.append(self._offset)
         if self._call:
             self.deltas.append(("tool_call", name))
             self._call._emit_tool_call(name)

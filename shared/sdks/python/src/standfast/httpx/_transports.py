@@ -12,12 +12,11 @@ import httpx2
 
 from .._agents.metering import is_metered
 from .._agents.runs import check_model_options
-from .._codec.warnings import warn_once
 from .._direct import refuse_lost_call
 from .._functions.execution import Execution
 from .._worker.handoffs import handoff, owner
 from .._worker.state import current
-from ..errors import StandfastError
+from ..errors import StandfastError, UsageError
 from ..types import StepOptions
 from ._exchanges import AsyncExchange, Exchange
 from ._requests import ProviderRequest, has_json
@@ -124,7 +123,10 @@ def _passes_through(request: httpx2.Request) -> bool:
     if current.get() is None and (found := handoff()):
         refuse_lost_call(f"{request.method} {request.url.path}")
         if not found.owner():
-            warn_once("a model call in a child process, or after its step, is not metered")
+            raise UsageError(
+                "a model call in a child process, or after its step has ended, cannot be metered; "
+                "make it in the step itself, or use a client without `standfast.httpx`"
+            )
     return owner() is None or is_metered()
 
 

@@ -23,7 +23,6 @@ from langgraph.typing import ContextT, InputT, OutputT, StateT
 
 from .._agents import langchain_hook
 from .._agents.covers import Copy
-from .._agents.randomness import cover_randomness
 from .._agents.runs import check_model_options
 from ..types import Json
 from ._callbacks import subclass, task_names
@@ -44,7 +43,6 @@ from ._tools import durable_tool, refuse_lost_options
 T = TypeVar("T")
 
 langchain_hook.durable_embedding = durable_embedding
-cover_randomness()  # A task may draw a thread ID before it builds its graph.
 
 
 def durable(target: T, /, **options: Any) -> T:

@@ -15,8 +15,9 @@ from langgraph.checkpoint.base import BaseCheckpointSaver
 from langgraph.runtime import Runtime
 from langgraph.types import Command, StateUpdate
 
+from .._functions.branches import stream_ended
+from .._functions.clock import unrecorded
 from .._functions.context import execution_for
-from .._functions.streams import Stream, pacing_execution
 from .._sensitive import field_names
 from ..errors import UsageError
 from ..types import Json
@@ -166,15 +167,12 @@ class _Invocation:
         ids = await on_task(lambda: self._begin(input), self._is_sync)
         self._keep_in_replays(input)
         chunks, transcript = self._chunks(ids.assign(input)), self._run.transcript
-        release, pace = self._require_closing(), Stream()
-        self._run.pace = pace if pacing_execution() else None
+        release = self._require_closing()
         try:
             while (chunk := await self._inside(lambda: _next(chunks))) is not _END:
-                pace.watch()
                 yield chunk
-                await pace.turn()
             if "messages" in (self._options.get("stream_mode") or ()):
-                pace.finish()
+                await stream_ended()
             if transcript:
                 transcript.has_result = True
         except GeneratorExit:
@@ -187,7 +185,6 @@ class _Invocation:
             raise
         finally:
             release()
-            pace.close()
             self._run.close_soon()
             if self._is_sync:
                 self._run.discard(chunks)
@@ -249,7 +246,8 @@ class _Invocation:
         request = "" if is_node or isinstance(input, Command) else repr(shown(input))
         place = place_of(ensure_config()) if is_node else ""
         slot = await Journal.current().slot("graph", place, f"{graph.name} {request}")
-        start = {"name": graph.name, "seed": uuid.uuid4().hex, "threads": _pool_size()}
+        with unrecorded():  # The call records it.
+            start = {"name": graph.name, "seed": uuid.uuid4().hex, "threads": _pool_size()}
         start = await slot.make(value(slot, start))
         run = self._run = GraphRun(execution_for("invoke"), slot.id, graph.settings, start["seed"])
         run.sensitive = _sensitive_fields(graph)

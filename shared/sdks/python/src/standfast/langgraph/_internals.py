@@ -65,13 +65,11 @@ def _checks() -> dict[str, Callable[[], object]]:
         "`ToolNode.tools_by_name`": lambda: (it := ToolNode([])).tools_by_name is it.tools_by_name,
         "`_get_ls_params`": lambda: BaseChatModel._get_ls_params,
         "the IDs of event streams": lambda: all(
-            _uses(f"{BaseChatModel.__module__}:BaseChatModel.{it}", "message_id")
-            for it in ("_iter_v2_events", "_aiter_v2_events")
+            getattr(BaseChatModel, it) for it in ("_iter_v2_events", "_aiter_v2_events")
         ),
-        "the handler of `astream_events`": lambda: _uses(_EVENT_HANDLER, "send_stream"),
-        "checkpoint IDs": lambda: _uses(f"{CHECKPOINT_MODULE}:create_checkpoint", "uuid6"),
+        "the handler of `astream_events`": lambda: pkgutil.resolve_name(_EVENT_HANDLER),
+        "checkpoint IDs": lambda: all(
+            pkgutil.resolve_name(f"{CHECKPOINT_MODULE}:{it}")
+            for it in ("create_checkpoint", "uuid6")
+        ),
     }
-
-
-def _uses(function: str, name: str) -> bool:
-    return name in pkgutil.resolve_name(function).__code__.co_names

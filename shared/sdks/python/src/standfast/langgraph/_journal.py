@@ -17,29 +17,31 @@ from typing import Any
 
 from .._agents.contexts import with_changes
 from .._agents.failures import restored
-from .._agents.randomness import _PREFIX as SEED_PREFIX
-from .._agents.randomness import seed_of
 from .._agents.runs import FRAMEWORK, Body, _BodyHandler, _estimated
 from .._codec.markers import unmark
 from .._functions.calls import Call
-from .._functions.captures import Captures
+from .._functions.clock import unrecorded
 from .._functions.context import execution_for, make, scopes
 from .._functions.execution import Execution
 from .._functions.identity import token
 from .._functions.replay import Record
 from .._functions.tasks import OwnFuture
 from .._functions.waits import Wait
+from .._own_data.captures import Captures
 from .._transport.loops import settle
 from .._worker.state import Returned
 from ..errors import CallError, LimitReached, Permanent
 from ..types import Json
 from ._extras import from_output, split_extras, to_output
 from ._restarts import PastCall, note_effect, recall
-from ._runs import recordings, run_seed
+from ._runs import recordings
 from ._scopes import active, later, stop
 
 CLAIM_SECONDS = 0.5
 """How long a changed request waits for a parallel call to claim the record that it would take."""
+
+_OF_TASK = "~"
+"""The label of a call that no graph, node or tool has made."""
 
 _journals: weakref.WeakKeyDictionary[Execution, Journal] = weakref.WeakKeyDictionary()
 
@@ -54,7 +56,7 @@ class Slot:
 
     async def make(self, call: Call) -> Any:
         call.id, call.captures = self.id, self.captures
-        call.label = f"@{self.owner}" if self.owner else seed_of(execution_for(call.name))
+        call.label = f"@{self.owner}" if self.owner else _OF_TASK
         return await Journal.current().make(call)
 
     async def step(self, call: Call, body: Body) -> Any:
@@ -94,7 +96,8 @@ class Journal:
         self._owners: dict[str, str] = {}
         self._occurrences: Counter[str] = Counter()
         # A rewind and the test kit use a task's ID again.
-        self._task = f"{execution.attempt.claim['task']}#{secrets.token_hex(4)}"
+        with unrecorded():
+            self._task = f"{execution.attempt.claim['task']}#{secrets.token_hex(4)}"
         #: The steps that have changed the run's context, and those around them.
         self._changers: set[str] = set()
         self._positions = {id: at for at, id in enumerate(self.entries, execution.seen)}
@@ -104,7 +107,7 @@ class Journal:
             hint = record.hint
             if hint and not hint.label.startswith("@"):
                 self._task_calls.append(hint.seen)
-            if hint and hint.label.startswith(("@", SEED_PREFIX)) and all(hint.captures):
+            if hint and hint.label.startswith(("@", _OF_TASK)) and all(hint.captures):
                 (request, _), (place,) = hint.captures
                 owner = self._owners[record.id] = hint.label.partition("@")[2]
                 for name in {owner, owner.partition("/")[0]}:
@@ -137,7 +140,7 @@ class Journal:
     async def make(self, call: Call) -> Any:
         stored = from_output(await make(call))
         changes = unmark(stored)[1].get("changes", {})
-        if changes.keys() & {"log", "shared"} or changes.get("set"):
+        if changes.keys() & {"log"} or changes.get("set"):
             self._changers.update(self._lineage(call.id))
         if sender := split_extras(stored)[1].get("sender"):
             self.senders.add(sender)
@@ -218,7 +221,6 @@ class Journal:
                 is_blocking=False,
                 code=code,
                 is_skipped=True,
-                seed=run_seed(),
             )
         except CallError:
             return None  # The code has handled it.

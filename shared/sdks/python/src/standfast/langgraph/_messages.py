@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import dataclasses
 import itertools
@@ -23,13 +24,16 @@ codecs.setdefault(TextAccessor, Codec(TextAccessor, str.__str__, TextAccessor))
 
 
 def message_keys(channels: Mapping[str, Any]) -> list[str]:
-    """Returns the fields of a state whose reducer is or calls `add_messages`."""
+    """Returns the fields of a state whose reducer makes messages, like `add_messages`."""
 
     def assigns_ids(channel: Any) -> bool:
         reducer = getattr(channel, "operator", None) or getattr(channel, "reducer", None)
-        code = getattr(getattr(reducer, "func", reducer), "__code__", None)
-        names = {code.co_name, *code.co_names} if code else set()
-        return reducer is add_messages or bool(names & {"add_messages", "_messages_delta_reducer"})
+        if getattr(reducer, "__module__", None) == add_messages.__module__:
+            return True
+        # LangGraph itself calls a reducer any number of times, so that can have no side effect.
+        with contextlib.suppress(Exception):
+            return any(isinstance(it, BaseMessage) for it in reducer([], [""]))  # type: ignore[misc]
+        return False
 
     return [key for key, channel in channels.items() if assigns_ids(channel)]
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import logging
 import weakref
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextvars import ContextVar
@@ -29,9 +28,8 @@ from .._agents.runs import MODEL, MODEL_ATTEMPTS, PROMPT_BYTES_MAX
 from .._agents.terms import terms_of
 from .._agents.tokens import Parts, measure, most_tokens
 from .._codec import clip
-from .._codec.warnings import warn_once
+from .._functions.branches import stream_ended
 from .._functions.steps import step_fields
-from .._functions.streams import Stream
 from .._sensitive import with_names
 from .._worker.handoffs import owner
 from .._worker.state import current
@@ -39,9 +37,8 @@ from ..errors import CallError, StandfastError
 from ..types import Json
 from ._callbacks import covered, model_start, note
 from ._journal import Journal, inline, original_error
-from ._pacing import await_reader, paced_chunks
 from ._replies import FOR_EVENTS, load_chunks, load_result, store_reply, with_stored_id
-from ._runs import Recording, graph_runs
+from ._runs import graph_runs
 from ._scopes import active, can_call, drive, in_thread, on_task, refuse
 from ._tools import refuse_lost_options, sensitive_fields
 from ._values import shown
@@ -134,15 +131,6 @@ def _is_plain() -> bool:
     return _is_sending.get() or owner() is None
 
 
-@functools.cache
-def _warn_of_missing_usage(model: str) -> None:
-    logging.getLogger("standfast").warning(
-        "a stream of %s reported no usage, so a budget charges its estimate, which can be far "
-        "above its cost; create the model with `stream_usage=True`",
-        model,
-    )
-
-
 def durable_models(value: Any, options: Mapping[str, Any] | None = None) -> Any:
     """Returns a model, or a chain of them, in its durable form. Other values stay as they are."""
     convert = functools.partial(durable_models, options=options)
@@ -181,18 +169,15 @@ class _Request:
         return method(self._messages, stop=self._stop, **manager, **self._settings)
 
     async def chunks(self) -> AsyncIterator[ChatGenerationChunk]:
-        stored = list(load_chunks(await self.reply(), self._for_events))
-        async with contextlib.aclosing(paced_chunks(stored)) as chunks:
-            async for chunk in chunks:
-                yield chunk
-        await await_reader(is_sync=False)
+        for chunk in load_chunks(await self.reply(), self._for_events):
+            yield chunk
+        scope = active.get()
+        await (scope.stream_ended() if scope else stream_ended())
 
     def blocking_chunks(self) -> Iterator[ChatGenerationChunk]:
-        stored, pace = drive(self.reply()), Stream()
-        pace.watch()
-        yield from load_chunks(stored, self._for_events)
-        pace.finish()
-        drive(await_reader(is_sync=True))
+        yield from load_chunks(drive(self.reply()), self._for_events)
+        if scope := active.get():
+            scope.note_overtaken_calls()
 
     async def reply(self) -> Json:
         self._describe()
@@ -239,8 +224,6 @@ class _Request:
         names = {name for run in graph_runs() for name in run.sensitive}
         options = with_names(options, names.union(vars(self._model).get(_SENSITIVE, ())))
         request = "" if scope and scope.is_sequential else repr([self._name.name, self._parts])
-        if isinstance(scope, Recording):
-            scope.has_streamed |= self._streams
         slot, fields = await journal.slot(MODEL, request=request), step_fields(options)
         counted, parts = _counted.setdefault(journal, {}), None
         if has_budget():
@@ -303,8 +286,7 @@ class _Request:
         model = self._model
         field = next((it for it in _LIMITS if it in type(model).model_fields), None)
         if call.added_limit and not field:
-            warn_once(f"{self._name.name} has no output limit, so one reply can exceed the budget")
-            call.added_limit = None
+            call.added_limit = None  # Its reply is still charged, and stops the next call.
         if call.added_limit:  # A bound `max_tokens=None` would override it.
             self._settings = {k: v for k, v in self._settings.items() if k not in _LIMITS}
         sending, scope = _is_sending.set(True), active.set(None)
@@ -329,8 +311,5 @@ class _Request:
                 call.mark_billed()
                 raise StreamEnded
         result = result or generate_from_stream(iter(chunks))
-        has_usage = getattr(result.generations[0].message, "usage_metadata", None)
-        if chunks and not has_usage and hasattr(self._model, "stream_usage"):
-            _warn_of_missing_usage(self._name.name)
         record_usage(call, result)
         return store_reply(result, chunks)

@@ -11,12 +11,11 @@ from typing import Any, Literal
 
 from langgraph.runtime import get_runtime
 
-from .._agents.contexts import snapshot_of
 from .._agents.runs import check_model_options, check_step_options
-from .._agents.snapshots import Snapshot
 from .._agents.transcripts import ToPrompt
 from .._functions.execution import Execution
-from .._functions.streams import Stream
+from .._own_data.recordings import state_of
+from .._own_data.snapshots import Snapshot
 from ..types import Json
 from ._resumes import Resume
 from ._scopes import Scope, active
@@ -50,8 +49,6 @@ class GraphRun(Scope):
         self.settings, self.seed = settings, seed
         self.transcript: AgentTranscript | None = None
         self.resume: Resume | None = None
-        #: Hands the run's chunks to an async reader.
-        self.pace: Stream | None = None
         #: The sensitive fields of the graph's tools and nodes, which each model call declares.
         self.sensitive: set[str] = set()
         #: Whether the caller receives the events of subgraphs.
@@ -99,11 +96,7 @@ class Recording(Scope):
         self._snapshot, self._steps_ended = self._look(), self.execution.seen
 
     def _look(self) -> Snapshot | None:
-        return snapshot_of(self.execution, self._shared, self._source)
-
-
-def run_seed() -> str:
-    return next((it.seed for it in graph_runs()), "")
+        return state_of(self.execution, self._source, self._shared)
 
 
 def run_context() -> Any:

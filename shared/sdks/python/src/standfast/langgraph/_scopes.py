@@ -16,11 +16,10 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, NoReturn, TypeVar, cast
 
 from .._agents.langchain_hook import fail_task
-from .._functions.background import Background, spawned
+from .._functions.branches import overtaken_check
 from .._functions.context import dispatch, execution_for
 from .._functions.execution import Execution
 from .._functions.origins import Origin, origin
-from .._functions.streams import note_work, warn_of_overtaking
 from .._functions.tasks import OwnFuture
 from .._functions.waits import Wait
 from .._transport.loops import settle
@@ -36,6 +35,9 @@ SETTLE_TICKS = 25
 
 The time is counted in ticks, so that a pause of the whole process uses up only one of them.
 """
+
+START_TURNS = 32
+"""A new asyncio task gets to its model call within this many turns of the loop."""
 
 active: ContextVar[Scope | None] = ContextVar("standfast.langgraph.scope", default=None)
 
@@ -55,20 +57,27 @@ class Scope:
         self.fatal: Exception | None = None
         self.context = copy_context()
         self.context.run(active.set, self)
-        self.context.run(spawned.set, Background(execution.definition.function))
-        self.calls_made, self.has_streamed = 0, False
+        #: The calls that were pending when the code had read a model's stream.
+        self._overtaken: list[Future[Returned]] = []
         if current.get() is execution:
             self.context.run(current.set, execution.attempt)
-        self._origin = Origin(owner + place, "")
+        self._origin = Origin(owner + place)
         self._held: list[Callable[[], None]] | None = []
         self._calls: dict[Future[Returned], asyncio.Task[Any]] = {}
+        #: Those calls, and the ones that are held or on their way to the event loop.
+        self._submitted: set[Future[Returned]] = set()
         self._code: asyncio.Task[Returned] | None = None
         self._settling: asyncio.TimerHandle | None = None
         self._is_running = self._is_closed = False
 
-    @property
-    def has_calls(self) -> bool:
-        return any(not it.cancelled() for it in self._calls)
+    async def stream_ended(self) -> None:
+        for _ in range(START_TURNS):
+            await asyncio.sleep(0)
+        self.note_overtaken_calls()
+
+    def note_overtaken_calls(self) -> None:
+        """A stored stream arrives at once, so the code has to wait for a check that it started."""
+        self._overtaken += self._submitted.copy()
 
     def lineage(self) -> Iterator[Scope]:
         yield self
@@ -84,12 +93,13 @@ class Scope:
         """Synchronous code gets its own thread, because it may wait for days."""
         loop = self.execution.loop
         ending = OwnFuture(loop=loop)
-        note_work(ending)
 
         def end(returned: Returned) -> None:
             self._is_running = False
-            if self.has_streamed and not returned.error and self.has_calls:
-                warn_of_overtaking(self.execution, f"a call that {self.owner} left behind")
+            if not returned.error and any(
+                it.cancelled() or not it.done() for it in self._overtaken
+            ):
+                self.fatal = self.fatal or overtaken_check(f"a call of {self.owner}")
             settle(ending, returned)
             self._update()
 
@@ -148,6 +158,8 @@ class Scope:
             if task := self._calls.get(future):
                 context.copy().run(task.cancel)
 
+        self._submitted.add(future)
+        future.add_done_callback(self._submitted.discard)
         future.add_done_callback(lambda _: future.cancelled() and self._post(cancel))
         if not self._post(self._begin, work, future, context):
             raise asyncio.CancelledError
@@ -169,7 +181,6 @@ class Scope:
             return self._held.append(lambda: self._begin(work, future, context))
         task = self._calls[future] = self.execution.create_task(caught(work), None, context)
         task.add_done_callback(end, context=context)
-        self.calls_made += 1
         self._update()
 
     def _run_hook(self, hook: Callable[[], None]) -> None:

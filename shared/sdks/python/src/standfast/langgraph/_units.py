@@ -10,9 +10,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import functools
-import logging
 from collections.abc import Awaitable, Callable, Mapping
-from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -22,7 +20,7 @@ from langgraph.errors import GraphInterrupt, ParentCommand
 from langgraph.types import interrupt
 
 from .._agents.access import Access
-from .._agents.contexts import shared_state, with_changes
+from .._agents.contexts import with_changes
 from .._agents.covers import Copy, Covers
 from .._agents.failures import Declined, renamed, stored_failure
 from .._agents.runs import Body, _handler_name, is_retried, tool_fields
@@ -32,6 +30,7 @@ from .._functions.context import execution_for
 from .._functions.identity import canonical, token
 from .._functions.steps import effect_of, guards, needs_approval, step_fields
 from .._functions.waits import Wait
+from .._own_data.recordings import state_of
 from .._worker.log_capture import mute_while
 from .._worker.state import Returned, current
 from ..errors import (
@@ -48,7 +47,7 @@ from ._events import repeat
 from ._extras import split_extras
 from ._journal import Journal, Slot, inline, original_error, value
 from ._restarts import PastCall, enclosing_graphs, note_effect, recall, reuse
-from ._runs import Recording, graph_runs, run_context, run_seed
+from ._runs import Recording, graph_runs, run_context
 from ._scopes import drive, on_task, refuse, repeated, stop
 from ._subgraphs import replay_subgraph
 from ._values import INTERRUPT, TAG, Packer, apply_edits, is_interrupt, shown, unpack
@@ -57,8 +56,6 @@ VALUE_BYTES_MAX = 32 << 10
 """A larger outcome is recorded as the output of a step, which has a higher limit."""
 
 _AS_ONE_STEP = 'give it a step option such as `{"retry": 1}`, which keeps it a single step'
-
-log = logging.getLogger("standfast")
 
 
 @dataclass
@@ -231,7 +228,7 @@ class _UnitCall:
         access = Access(
             execution,
             slot.id,
-            functools.partial(shared_state, execution, context, unit.source, None),
+            functools.partial(state_of, execution, unit.source, context),
             # Nodes without an approval or effect stay parallel.
             is_blocking=unit.is_tool and unit.is_blocking,
             is_guarded=self._covers is not None,
@@ -263,7 +260,6 @@ class _UnitCall:
                 tool=call,
                 may_write=lambda: access.is_writer,
                 updates_state=unit.updates_state,
-                seed=run_seed(),
             )
 
     def _new_covers(self) -> Covers:
@@ -342,7 +338,6 @@ class _UnitCall:
         if slot.id in journal.entries:
             return await self._with_events(journal, slot, self._skip(journal, slot, owner))
         if self._unit.is_step and not self._scope:
-            self._warn_of_repeat(owner)
             self._copy = self._approved_copy()
         self._execution.waits.add(self, Wait.UNFINISHED)
         scope = self._scope or self._start(owner, args, is_repeat=self._unit.is_step)
@@ -361,14 +356,6 @@ class _UnitCall:
         except Exception as failure:
             ended = Returned(error=failure)
         return await self._record(slot, ended)
-
-    def _warn_of_repeat(self, step: str) -> None:
-        message = (
-            "task %s: %s was unfinished, so its code runs again with the stored results of its "
-            "calls; if that code has a side effect, move it to a node or tool of its own"
-        )
-        task = self._execution.attempt.claim["task"]
-        Context().run(log.warning, message, task, step)  # A replay's own lines are dropped.
 
     async def _skip(self, journal: Journal, slot: Slot, owner: str) -> Any:
         graphs = [event["graph"] for event in journal.events(slot.id) if "graph" in event]

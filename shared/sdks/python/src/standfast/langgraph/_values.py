@@ -16,11 +16,11 @@ from langchain_core import messages
 from langchain_core.messages.base import TextAccessor
 from langgraph.types import Command, Overwrite, Send
 
-from .._agents.objects import Reader, Writer
 from .._agents.results import pack_result, unpack_result
-from .._agents.snapshots import Snapshot, follow, load_edit
 from .._codec import encode
 from .._codec.markers import MARKER
+from .._own_data.objects import Reader, Writer
+from .._own_data.snapshots import Snapshot, follow, load_edit
 from ..errors import CodecError
 from ..types import Json
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import dataclasses
 import inspect
@@ -19,7 +18,7 @@ from .._agents.prices import ModelName
 from .._agents.runs import ModelRequest
 from .._agents.terms import terms_of
 from .._codec import encode
-from .._functions.streams import Stream
+from .._functions.branches import stream_ended
 from .._worker.state import current
 from ..errors import StandfastError, StepFailed
 from ..types import Json
@@ -29,9 +28,6 @@ from ._runs import AgentRun, current_run
 
 SUB_AGENT_EVENTS_MAX = 1000
 """`as_tool(on_stream=…)` fails if 1,024 events arrive at once, so longer streams are merged."""
-
-READER_TURNS = 4
-"""How many turns of the event loop a stream's reader gets to cancel the run before tools start."""
 
 _SIGNATURE = inspect.signature(Model.get_response)
 _LIMITS = ("max_tokens", "max_completion_tokens", "max_output_tokens")
@@ -99,13 +95,9 @@ class DurableModel:
         events = responses.load_events(stored := await request.step(run, send), request.given)
         if run.is_sub_agent and len(events) > SUB_AGENT_EVENTS_MAX:
             events = responses.whole_events(stored)
-        pace = Stream(len(events))
         for event in events[:-1]:
-            await pace.turn()
             yield event
-        for _ in range(READER_TURNS):
-            await asyncio.sleep(0)
-        await pace.end()
+        await stream_ended()  # The last event lets the run proceed to its tools.
         yield events[-1]
 
 

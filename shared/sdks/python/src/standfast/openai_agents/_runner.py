@@ -20,18 +20,19 @@ from agents.run import (
 from agents.tool_context import ToolContext
 
 from .._agents.metering import is_metered
+from .._agents.nesting import in_agent
 from .._agents.openai_hook import is_implicit
-from .._agents.references import predates_coverage
-from .._agents.runs import check_outside_task
-from .._agents.transcripts import ToPrompt, in_agent
+from .._agents.runs import check_outside_task, predates_coverage
+from .._agents.transcripts import ToPrompt
 from .._codec.exceptions import FAILURE
 from .._functions.execution import Execution
 from .._worker.state import AttemptState, current
 from ..definitions import Step, Task
 from ..errors import StandfastError
 from ..types import Json, StepOptions
+from ._handoffs import cover_handoffs
 from ._internals import item_lists
-from ._interruptions import Decided, task_handles_interruptions
+from ._interruptions import Decided
 from ._runs import AgentRun, active, current_run
 from ._session_classes import cover_session_classes, durable_session
 from ._tools import definition_tool, note_sensitive_fields
@@ -84,7 +85,7 @@ class Runner:
                 result = await install().run(starting_agent, input, **options)
         if run and result.raw_responses:
             run.check_substitutes()
-            _complete(run, result, interruptions)
+            _complete(run, result)
         if run and run.transcript:
             run.transcript.complete(result)
         return result
@@ -123,7 +124,7 @@ class Runner:
                 result = install().run_streamed(starting_agent, input, **options)
         _unwrap_stream_errors(result)
         if run and result.run_loop_task:
-            result.run_loop_task.add_done_callback(lambda _: _complete(run, result, interruptions))
+            result.run_loop_task.add_done_callback(lambda _: _complete(run, result))
             result.run_loop_task.add_done_callback(lambda _: run.end())
             if run.transcript:
                 following = run.transcript.follow(result, result.run_loop_task)
@@ -150,8 +151,6 @@ class _DefaultRunner(AgentRunner):
         if _is_uncovered(options):
             return getattr(self.inner, method)(agent, input, **options)
         given = {k: v for k, v in options.items() if k not in PROVIDER_OPTIONS or v}
-        if isinstance(current.get(), Execution) and task_handles_interruptions():
-            given["interruptions"] = True
         return getattr(Runner, method)(agent, input, **given, **{_IMPLICIT: True})
 
     async def run(self, starting_agent: Any, input: Any, **options: Any) -> Any:
@@ -194,6 +193,7 @@ def install() -> AgentRunner:
         set_default_agent_runner(runner := _DefaultRunner(runner))
         extend(Agent)
         cover_session_classes()
+        cover_handoffs()
     return runner.inner
 
 
@@ -236,10 +236,9 @@ def _begin(
     return run
 
 
-def _complete(run: AgentRun, result: RunResult | RunResultStreaming, chosen: bool | None) -> None:
-    if chosen is None and run.order.resumes and not result.interruptions:
-        result.interruptions = decided = Decided()
-        decided.is_error = run.is_implicit
+def _complete(run: AgentRun, result: RunResult | RunResultStreaming) -> None:
+    if run.is_implicit and run.order.resumes and not (run.is_sub_agent or result.interruptions):
+        result.interruptions = Decided()
     for items in item_lists(result):
         items[:] = run.order.sorted(items)
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from agents import SessionABC
 
-from .._agents.references import predates_coverage
+from .._agents.runs import predates_coverage
 from .._functions.execution import Execution
 from .._worker.state import current
 from ._runs import task_state

@@ -15,16 +15,15 @@ from typing import Any, cast
 
 from agents import RunContextWrapper, SessionABC, SQLiteSession, Usage
 
-from .._agents.contexts import _module_level_ids
 from .._agents.failures import classified, restored, stored_failure
 from .._agents.metering import record_unreserved
-from .._agents.objects import has_parts
 from .._agents.prices import ModelName
 from .._agents.prices import Usage as PricedUsage
 from .._agents.results import pack_result, split_details, unpack_result, with_details
 from .._agents.runs import Body, framework_step
 from .._codec import encode
 from .._functions.context import execution_for, scopes
+from .._own_data.objects import has_parts
 from .._worker.state import AttemptState, current
 from ..errors import StepFailed, UsageError
 from ..types import Json
@@ -55,7 +54,7 @@ class DurableSession:
         has_items = has_parts(store) and any(
             isinstance(it, (list, deque, dict)) for it in attributes
         )
-        self._tracked = store if has_items and id(store) not in _module_level_ids() else None
+        self._tracked = store if has_items else None
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:

@@ -7,7 +7,7 @@ import copy
 import functools
 import inspect
 import json
-import traceback
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -17,7 +17,6 @@ from agents import FunctionTool, ModelBehaviorError, Tool, ToolErrorFormatterArg
 from agents.tool_context import ToolContext
 from typing_extensions import Unpack
 
-from .._agents.closures import held_attribute
 from .._agents.covers import running_on
 from .._agents.failures import REFUSALS, Declined, refusal, renamed, restored, stored_failure
 from .._agents.openai_hook import is_implicit
@@ -26,6 +25,8 @@ from .._agents.runs import (
     ToolCall,
     admit,
     admitted,
+    approved_copy,
+    approved_values,
     call_definition,
     call_tool,
     check_nested,
@@ -37,7 +38,10 @@ from .._agents.runs import (
 )
 from .._codec import encode
 from .._floor import overridden
+from .._functions.context import CalledInStep, execution_for
 from .._functions.steps import guards, needs_approval, step_fields
+from .._own_data.log import discard_changes
+from .._own_data.variables import held_attribute
 from .._sensitive import tool_options
 from .._worker.state import current
 from ..definitions import Step, Task
@@ -50,6 +54,8 @@ from ._runs import AgentRun, active, current_run, resolved
 _OPTIONS = "_standfast_options"
 _DEFINITION = "_standfast_definition"
 _INVALID_ARGUMENTS = "InvalidArguments"
+_IN_TASK = "standfast.in_task"
+"""Marks a call that runs in the task's code. Its output is then its approved arguments."""
 
 
 def step_options(**options: Unpack[StepOptions]) -> Callable[[FunctionTool], FunctionTool]:
@@ -191,7 +197,7 @@ class _Invocation:
         self, run: AgentRun, tool: FunctionTool, context: ToolContext[Any], arguments: str
     ) -> None:
         self._run, self._tool, self._context, self._arguments = run, tool, context, arguments
-        self._noted = dict(vars(context))
+        self._noted, self._execution = dict(vars(context)), execution_for(tool.name)
         self._timeout: ToolTimeoutError | None = None
         named = options_by_name(run.tool_steps, tool.qualified_name)
         options = overridden(vars(tool).get(_OPTIONS, {}), named)
@@ -219,11 +225,14 @@ class _Invocation:
             if runs_agent(self._tool):
                 return await self._sub_agent(await admit(call, call.sent))
             self._declare_context()
-            if self._run.is_implicit and (kept := kept_in_task(call, call.code)):
+            if kept := kept_in_task(call):
                 async with admitted(kept, call.sent) as (approved, own):
                     with running_on(own, self._context, "context"):
                         return await self._in_task(approved)
-            stored = await call_tool(call, call.sent, self._body)
+            output, details = split_details(await call_tool(call, call.sent, self._body))
+            if details.get(_IN_TASK):
+                with running_on(approved_copy(call, details), self._context, "context"):
+                    return await self._in_task(output)
         except REFUSALS as error:
             if error.step != call.id:
                 raise
@@ -233,7 +242,6 @@ class _Invocation:
                 return await self._for_model(ModelBehaviorError(failure.message))
             original = restored(failure) or failure
             raise original from original.__cause__
-        output, details = split_details(stored)
         vars(self._context).update(details)
         return unpack_result(output)
 
@@ -286,6 +294,11 @@ class _Invocation:
         try:
             with running_on(self._call.copy, self._context, "context"):
                 result = await self._invoke(args)
+        except CalledInStep:
+            if not (self._run.is_implicit and self._call.can_run_in_task):
+                raise
+            discard_changes(self._execution, self._call.id)
+            return with_details(args, {_IN_TASK: True, **approved_values(self._call)})
         except StandfastError:
             raise
         except Exception as error:
@@ -298,7 +311,7 @@ class _Invocation:
 
     async def _handle(self, error: Exception) -> str:
         """Returns a message for the model, or raises the error with which the step fails."""
-        if _is_about_arguments(error):
+        if _is_about_arguments(error, self._tool):
             raise renamed(Declined, _INVALID_ARGUMENTS)(str(error)) from error
         is_result = error is self._timeout and self._tool.timeout_behavior == "error_as_result"
         if self._call.has_effect or ("retry" in self._call.options and not is_result):
@@ -358,11 +371,11 @@ class _Invocation:
         return await message if inspect.isawaitable(message) else message
 
 
-def _is_about_arguments(error: Exception) -> bool:
-    """Whether the SDK blamed the model before any of the application's code ran."""
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    packages = {str(frame.f_globals.get("__name__")).partition(".")[0] for frame in frames}
-    return isinstance(error, ModelBehaviorError) and packages <= {"agents", "asyncio", "standfast"}
+def _is_about_arguments(error: Exception, tool: FunctionTool) -> bool:
+    """Whether the SDK refused the arguments before it called the tool. It has no class for that."""
+    name = ".*" if is_mcp(tool) else re.escape(tool.name)  # An agent inside a tool has others.
+    prefix = rf"Invalid JSON input for tool {name}(:|$)"
+    return isinstance(error, ModelBehaviorError) and bool(re.match(prefix, str(error)))
 
 
 def _parse(arguments: str) -> Json:

@@ -14,7 +14,7 @@ from typing import Any
 
 from agents import Agent, Model, ModelRetrySettings, ModelSettings, RunConfig, Tool
 
-from .._agents.references import predates_coverage
+from .._agents.runs import predates_coverage
 from .._functions.execution import Execution
 from .._worker.handoffs import owner
 from .._worker.state import current

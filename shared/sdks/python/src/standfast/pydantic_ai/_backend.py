@@ -24,10 +24,10 @@ from ._models import (
     meter_afterwards,
     restore_types,
 )
-from ._pacing import StoredEvents, pace_streams
 from ._relay import NeedsTask
 from ._runs import AgentRun, run_of
-from ._streams import STREAM_FIELD, Recording, recording, stored_gaps_ms, with_events, with_stream
+from ._stream_ends import report_stream_ends
+from ._streams import Recording, recording, with_events, with_stream
 from ._tools import kept_call, run_tool
 
 Operation = durable.DurableOperation[Any, Any, Any]
@@ -89,7 +89,8 @@ class _Bound:
         codec, body = self.operation.result_codec, functools.partial(self._body, params)
         if isinstance(id, durable.ToolsetCallToolId):
             is_remote = id.toolset_kind == "mcp" or id.toolset_id in self._backend.servers
-            return await run_tool(run, params, self._invoke, codec, is_remote=is_remote)
+            in_task = self.operation.handler
+            return await run_tool(run, params, self._invoke, in_task, codec, is_remote=is_remote)
         if not isinstance(id, durable.ModelRequestId):
             return codec.load(await run.framework(_name(id), body, context=context.deps))
         model, options = run.serving_model or context.model, self._backend.model_options(context)
@@ -97,11 +98,9 @@ class _Bound:
             model, params.messages, params.model_settings, params.model_request_parameters
         )
         if id.streaming:
-            pace_streams()
+            report_stream_ends()
         output = await run.model(request, options, body, counted_tokens)
         result: Any = codec.load(with_events(output) if id.streaming else output)
-        if STREAM_FIELD in output and hasattr(result, "events"):
-            result.events = StoredEvents(result.events, stored_gaps_ms(output))
         restore_types(response := result.response if hasattr(result, "response") else result)
         if not any("compact" in str(type(it).__mro__).lower() for it in _capabilities(context)):
             drop_context_window(response)

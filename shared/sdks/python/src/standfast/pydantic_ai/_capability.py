@@ -34,8 +34,9 @@ from pydantic_ai.tools import AgentDepsT
 from pydantic_ai.toolsets import DynamicToolset
 
 from .._agents.failures import REFUSALS, refusal
+from .._agents.nesting import in_agent
 from .._agents.runs import ToolCall, admitted, check_model_options, inside, kept_in_task
-from .._agents.transcripts import ToPrompt, in_agent
+from .._agents.transcripts import ToPrompt
 from .._functions.execution import Execution
 from .._worker.state import current
 from ..durable import sleep
@@ -45,7 +46,8 @@ from ._backend import Backend
 from ._errors import is_misuse
 from ._guards import METADATA_KEY, refuse_skipped_guards, runs_in_task, tool_options
 from ._models import LIVE_MODEL, MeteredModel
-from ._readers import function_of, note_sensitive_fields, with_code
+from ._outputs import cover_output_functions, processing
+from ._readers import note_sensitive_fields, with_code
 from ._relay import RELAY_ID, Relay, approved_context, refuse_nested_call, relayed_call, relaying
 from ._runs import AgentRun, date_requests, end_run, new_run_id, run_of
 from ._tools import approved_args, executing, shown_args
@@ -257,8 +259,9 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
             return await handler(args)
         run = run_of(ctx)
         planned = self._plan(run, call, tool_def)
+        planned.may_move = self._is_implicit
         (step, relay), kept = self._route(planned, tool_def), None
-        if step and self._is_implicit and (kept := kept_in_task(planned, function_of(ctx, call))):
+        if step and (kept := kept_in_task(planned)):
             planned, step, relay = kept, None, None
         try:
             async with contextlib.AsyncExitStack() as stack:
@@ -282,6 +285,16 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
             if error.step != planned.id:
                 raise
             return ToolDenied(refusal(error))
+
+    async def wrap_output_process(
+        self, ctx: RunContext[AgentDepsT], *, output_context: Any, output: Any, handler: Any
+    ) -> Any:
+        cover_output_functions()
+        token = processing.set(ctx if self.in_durable_context else None)
+        try:
+            return await handler(output)
+        finally:
+            processing.reset(token)
 
     async def on_tool_execute_error(
         self, ctx: RunContext[AgentDepsT], *, error: Exception, **call: Any

@@ -10,9 +10,11 @@ from pydantic_ai import AbstractToolset, Agent, DeferredToolRequests
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, WrapperCapability
 
 from .._agents.metering import is_metered
-from .._agents.references import predates_coverage
-from .._agents.transcripts import in_agent
+from .._agents.nesting import in_agent
+from .._agents.runs import predates_coverage
+from .._functions.clock import task_clock
 from .._functions.execution import Execution
+from .._functions.old_journals import OldClock, starting_run
 from .._worker.state import current
 from ._cancellation import cancellable
 from ._capability import Durability
@@ -37,7 +39,8 @@ def covered(start: Callable[..., Any], agent: Agent[Any, Any], options: dict[str
         capabilities.append(_Relaying())
     start = functools.partial(start, **{**options, "capabilities": capabilities})
     token = options.get("cancellation_token")
-    return cancellable(start, token) if token and is_in_task else start()
+    run = cancellable(start, token) if token and is_in_task else start()
+    return starting_run(clock, run) if isinstance(clock := task_clock(), OldClock) else run
 
 
 def guarded(agent: Agent[Any, Any], options: dict[str, Any]) -> dict[str, Any]:

@@ -16,7 +16,14 @@ from ..errors import CodecError, Permanent, StepFailed, UsageError
 
 _REFUSED = (exceptions.ModelRequestRejectedError, exceptions.ModelQuotaExceededError)
 _FOR_THE_MODEL = ("ModelRetry", "ToolFailed")
-_MISUSES = ("UsageError", "NeedsTask", "CodecError", "IncompleteReceipt", "UnknownPrice")
+_MISUSES = (
+    "UsageError",
+    "CalledInStep",
+    "NeedsTask",
+    "CodecError",
+    "IncompleteReceipt",
+    "UnknownPrice",
+)
 
 
 def step_failure(error: Exception) -> Exception:

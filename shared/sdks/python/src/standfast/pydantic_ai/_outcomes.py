@@ -106,7 +106,7 @@ def _store_result(outcome: Any, codec: ResultCodec[Any], notes: Json) -> Any:
 def load(output: Any, codec: ResultCodec[Any], ctx: RunContext[Any]) -> Any:
     """Returns the outcome, after applying its changes to the run."""
     body, notes = split_details(output)
-    _apply(notes, ctx)
+    apply_notes(notes, ctx)
     if _is_wrapped(body) and "outcome" not in notes:
         outcome = codec.load(body[OUTCOME_FIELD])
         if "call_metadata" in notes:
@@ -128,7 +128,7 @@ def returning(value: Any, codec: ResultCodec[Any]) -> Any:
     return replace(codec.load(_RETURNED), result=value)
 
 
-def _apply(notes: Json, ctx: RunContext[Any]) -> None:
+def apply_notes(notes: Json, ctx: RunContext[Any]) -> None:
     if "usage" in notes:
         ctx.usage.incr(JSON_CODEC.load(RunUsage, notes["usage"]))
     if "metadata" in notes and ctx.metadata is not None:

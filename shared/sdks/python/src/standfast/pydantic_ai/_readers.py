@@ -12,7 +12,6 @@ from pydantic_ai import (
     PrefixedToolset,
     RenamedToolset,
     RunContext,
-    ToolCallPart,
     WrapperToolset,
 )
 from pydantic_ai.toolsets import DynamicToolset
@@ -49,10 +48,6 @@ def with_code(call: ToolCall, ctx: RunContext[Any], tool: Any, name: str) -> Too
 
 def _is_built_in(toolset: Any) -> bool:
     return bool(toolset.call_tool.__module__.startswith(("pydantic_ai.", "standfast.")))
-
-
-def function_of(ctx: RunContext[Any], call: ToolCallPart) -> Any:
-    return _function(ctx, call.tool_name)
 
 
 def note_sensitive_fields(ctx: RunContext[Any], tool_steps: ToolSteps) -> None:

@@ -16,12 +16,10 @@ from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, ToolsetToo
 
 from .._agents.covers import Copy, running_on
 from .._agents.runs import ToolCall
-from .._functions.context import execution_for
+from .._functions.context import CalledInStep, execution_for
 from ..errors import UsageError
 
 RELAY_ID = "standfast.relay"
-
-_DURABLE_CALL = "only a task can make durable calls"
 
 
 @dataclass
@@ -48,7 +46,7 @@ class NeedsTask(UsageError):
 
 
 @dataclass(kw_only=True)
-class _RelayedTool(ToolsetTool[Any]):
+class RelayedTool(ToolsetTool[Any]):
     source: AbstractToolset[Any]
     original: ToolsetTool[Any]
     route: _Route
@@ -58,11 +56,11 @@ class Relay(FunctionToolset[Any]):
     async def call_tool(
         self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: ToolsetTool[Any]
     ) -> Any:
-        assert isinstance(tool, _RelayedTool)
+        assert isinstance(tool, RelayedTool)
         try:
             return await tool.source.call_tool(name, tool_args, ctx, tool.original)
-        except UsageError as error:
-            if _DURABLE_CALL not in str(error) or isinstance(tool.toolset, FunctionToolset):
+        except CalledInStep as error:
+            if isinstance(tool.toolset, FunctionToolset):
                 raise
             raise NeedsTask(name, tool_args) from error
         finally:
@@ -76,7 +74,7 @@ class RelayingToolset(WrapperToolset[Any]):
     ) -> Any:
         route, copy = _route.get(), approved_context.get()
         if route:
-            relayed = _RelayedTool(
+            relayed = RelayedTool(
                 toolset=tool.toolset,
                 tool_def=tool.tool_def,
                 max_retries=tool.max_retries,

@@ -5,12 +5,7 @@ The response already has the text, so a run of deltas is stored as their lengths
 
 from __future__ import annotations
 
-import base64
 import copy
-import itertools
-import json
-import time
-import zlib
 from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import replace
@@ -30,8 +25,7 @@ _TEXT_FIELDS = {"text": "content", "thinking": "content", "tool_call": "args"}
 
 class Recording:
     def __init__(self) -> None:
-        #: With the times of their arrival, in milliseconds.
-        self._events: list[tuple[Any, int]] = []
+        self._events: list[Any] = []
         #: The parts that the events add up to, by index.
         self._parts: dict[int, Any] = {}
 
@@ -46,12 +40,7 @@ class Recording:
                 # Storing the accumulated details with each delta would take quadratic space.
                 event = replace(event, delta=replace(delta, provider_details=None))
                 self._parts[event.index] = replace(part, provider_details=None)
-        self._events.append((event, round(time.monotonic() * 1000)))
-
-    def gaps_ms(self, response: ModelResponse) -> list[int]:
-        """Returns the delay before each of the stored events."""
-        times = [at for _, at in self._reconciled(response)]
-        return [0, *(later - at for at, later in itertools.pairwise(times))]
+        self._events.append(event)
 
     def stored(self, response: ModelResponse) -> list[Json] | None:
         """Returns `None` if the events are not those of this response."""
@@ -60,7 +49,7 @@ class Recording:
         items: list[Json] = []
         offsets: dict[int, int] = {}
         previous = None
-        for event, _ in self._reconciled(response):
+        for event in self._reconciled(response):
             if isinstance(event, PartStartEvent):
                 offsets[event.index] = len(_text_of(event.part))
             template, size = _without_text(event, response, offsets)
@@ -73,13 +62,13 @@ class Recording:
             previous = template if size else None
         return items
 
-    def _reconciled(self, response: ModelResponse) -> Iterator[tuple[Any, int]]:
+    def _reconciled(self, response: ModelResponse) -> Iterator[Any]:
         """The run rebuilds the response from the events, so they must add up to it exactly."""
         whole = set()
         for index, part in enumerate(response.parts):
             if replace(self._parts[index], provider_details=part.provider_details) != part:
                 whole.add(index)
-        for event, at in self._events:
+        for event in self._events:
             if isinstance(event, PartStartEvent):
                 final = response.parts[event.index]
                 if event.index in whole:
@@ -88,7 +77,7 @@ class Recording:
                     details = final.provider_details
                     event = replace(event, part=replace(event.part, provider_details=details))
             if not (isinstance(event, PartDeltaEvent) and event.index in whole):
-                yield event, at
+                yield event
 
 
 recording: ContextVar[Recording | None] = ContextVar("standfast.stream", default=None)
@@ -127,14 +116,7 @@ def with_stream(output: Json, recorded: Recording, response: ModelResponse) -> J
     if not (events := recorded.stored(response)):
         return output
     stream = {"of": _parts_digest(output.get("response", output)), "events": events}
-    gaps = zlib.compress(json.dumps(recorded.gaps_ms(response)).encode())
-    return {**output, STREAM_FIELD: {**stream, "gaps": base64.b64encode(gaps).decode()}}
-
-
-def stored_gaps_ms(output: Json) -> list[int]:
-    """Is empty for a stream that an earlier release has recorded."""
-    gaps = output[STREAM_FIELD].get("gaps")
-    return json.loads(zlib.decompress(base64.b64decode(gaps))) if gaps else []
+    return {**output, STREAM_FIELD: stream}
 
 
 def _parts_digest(response: Json) -> str:

@@ -13,20 +13,20 @@ from pydantic_ai import FunctionToolset, RunContext, Tool, ToolsetTool, WrapperT
 from pydantic_ai.durable_exec import ResultCodec
 from pydantic_core import to_jsonable_python
 
-from .._agents.contexts import _module_level_ids, discard_changes
 from .._agents.covers import running_on
 from .._agents.failures import Declined, renamed
-from .._agents.objects import is_application
 from .._agents.runs import ToolCall, approved_copy, approved_values, call_definition, call_tool
 from .._codec import encode
-from .._functions.context import execution_for
+from .._functions.context import CalledInStep, execution_for
+from .._own_data.log import discard_changes
+from .._own_data.objects import is_application
+from .._own_data.ownership import workers_objects
 from ..definitions import Step, Task
 from ..types import Json
 from ._outcomes import OUTCOME_FIELD, load, noting_invalid_inputs, returning, store
 from ._readers import with_code
-from ._relay import NeedsTask
+from ._relay import NeedsTask, RelayedTool
 from ._runs import AgentRun
-from ._toolsets import leaves_of
 
 _IN_TASK = "in_task"
 """The outcome of a call that runs in the task's code. It has the approved arguments."""
@@ -84,6 +84,7 @@ async def run_tool(
     run: AgentRun,
     params: Any,
     invoke: Callable[[Any], Awaitable[Any]],
+    in_task: Callable[[Any], Awaitable[Any]],
     codec: ResultCodec[Any],
     *,
     is_remote: bool,
@@ -106,8 +107,8 @@ async def run_tool(
             with run.changes.watch(ctx, notes) as own:
                 with running_on(step.copy, own, "deps", "metadata"):
                     outcome = await invoke(replace(params, tool_args=given, ctx=own, **noting))
-        except NeedsTask:
-            if call.options.keys() - {"approval", "sensitive"}:
+        except (NeedsTask, CalledInStep) as error:
+            if not (call.can_run_in_task and (call.may_move or isinstance(error, NeedsTask))):
                 raise
             discard_changes(execution, call.id)
             return {OUTCOME_FIELD: {_IN_TASK: approved, **approved_values(step)}}
@@ -119,7 +120,11 @@ async def run_tool(
     if isinstance(output, dict) and list(output) == [OUTCOME_FIELD]:
         if (approved := output[OUTCOME_FIELD].get(_IN_TASK)) is not None:
             given = approved_args(params.tool_args, approved, ctx, tool)
-            raise NeedsTask(call.name, given, approved_copy(step, output[OUTCOME_FIELD]))
+            copy = approved_copy(step, output[OUTCOME_FIELD])
+            if isinstance(tool, RelayedTool):  # `RelayingToolset` calls it.
+                raise NeedsTask(call.name, given, copy)
+            with running_on(copy, ctx, "deps", "metadata"):
+                return await in_task(replace(params, tool_args=given))
     return load(output, codec, ctx)
 
 
@@ -139,10 +144,10 @@ def _state(ctx: RunContext[Any], tool: ToolsetTool[Any] | None) -> Any:
         toolset = toolset.wrapped
     if not toolset or not is_application(type(toolset).__module__):
         return ctx.deps
-    shared = _module_level_ids() - {id(None)}
-    if ctx.agent and id(ctx.agent) in shared:
-        shared.update(map(id, leaves_of(ctx.agent)))
-    return ctx.deps if shared & {id(toolset), id(ctx.deps)} else [ctx.deps, vars(toolset)]
+    shared = workers_objects(execution_for("agent"))
+    return (
+        ctx.deps if id(toolset) in shared or id(ctx.deps) in shared else [ctx.deps, vars(toolset)]
+    )
 
 
 def _declared(tool: ToolsetTool[Any] | None, name: str) -> Tool[Any] | None:

@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from .._functions.identity import token
 from .._functions.running import RunningFunction, Sync
 from .._running import RunningAttempt
 from .._worker.outcomes import means_not_sent
@@ -139,6 +140,9 @@ class KitFunction(KitAttempt, RunningFunction):
     @property
     def head_start(self) -> float:
         return HEAD_START_SECONDS if self._calls else SLOW_SECONDS
+
+    def beginning(self) -> tuple[int, str]:
+        return self.worker.namespace.now_ms, token(*self.key)
 
     def _send(self, sync: Sync) -> None:
         calls = self.worker.record.new_calls(self.key, sync.request)

@@ -11,7 +11,7 @@ from typing import cast
 
 from .._codec import encode
 from .._codec.exceptions import failure_of
-from .._codec.warnings import quoted
+from .._codec.masking import quoted
 from .._functions.cache import Cache
 from .._functions.driver import OPEN_CALLS_MAX, Driver, Local
 from .._functions.execution import Execution
@@ -126,7 +126,9 @@ class MemoryJournal:
 
     def response(self, request: Json, status: str) -> Json:
         entries = self.journal["entries"]
+        stored = cast(Json, self.journal)
         return {
+            **{name: stored[name] for name in ("started_at_ms", "seed") if name in stored},
             "status": status,
             "run": 1,
             "is_root": True,

@@ -101,7 +101,7 @@ async def _run(task: Testable, input: Mapping[str, Any], script: Script, crash_a
         if test.turn:
             run.state = test.turn.decode(test.state)
         if test.output is not None:
-            run.output = decode(test.output, handler.output_type, "result", may_guess=True)
+            run.output = decode(test.output, handler.output_type, "result")
         if run.error and checks:
             raise run.error
         if script.get("cancel") is not None and run.cleanup_errors and checks:

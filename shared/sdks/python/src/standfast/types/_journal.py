@@ -17,5 +17,8 @@ class Journal(TypedDict):
     step: NotRequired[str]
     #: The version of the replay rules under which it was recorded. The default is 1.
     runtime: NotRequired[int]
+    #: The Unix time at which the function's clock starts, and the seed of its random numbers.
+    started_at_ms: NotRequired[int]
+    seed: NotRequired[str]
     tenant: NotRequired[str]
     user: NotRequired[str]

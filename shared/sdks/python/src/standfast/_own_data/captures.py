@@ -1,12 +1,12 @@
-"""Summarizes the values that a closure or coroutine holds, to tell it from its siblings.
+"""Summarizes the values that a closure holds, to tell it from its siblings.
 
-A summary only ranks candidates, so it may be incomplete. Its cost is bounded, whatever the values.
+A summary only notices closures that a replay makes in another order, so it may be incomplete.
+ Its cost is bounded, whatever the values.
 """
 
 from __future__ import annotations
 
 import contextlib
-import dis
 import functools
 import itertools
 import re
@@ -15,11 +15,12 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from .identity import token
+from .._functions.identity import token
+from .variables import bound_values
 
 TOKENS_MAX = 3
 """Of each kind, which fits a call's `hint`. Further variables share the last token."""
@@ -37,7 +38,7 @@ _SECRET = re.compile("passw|secret|credential", re.IGNORECASE)
 class Captures(NamedTuple):
     """One token for each variable."""
 
-    #: Of values that running a closure cannot change.
+    #: Of immutable values.
     constants: tuple[str, ...] = ()
     others: tuple[str, ...] = ()
 
@@ -45,22 +46,10 @@ class Captures(NamedTuple):
 def captures(function: Any) -> Captures:
     constants: list[str] = []
     others: list[str] = []
-    for name, value, is_assigned in _variables(function):
+    for name, value in _variables(function):
         summary = _Summary(value)
-        is_constant = summary.is_constant and not is_assigned
-        (constants if is_constant else others).append(token(name, *summary.parts))
+        (constants if summary.is_constant else others).append(token(name, *summary.parts))
     return Captures(_limited(constants), _limited(others))
-
-
-def arguments_token(coroutine: Any) -> str:
-    """Summarizes the arguments of a coroutine that has not started. Empty if it has none."""
-    frame = getattr(coroutine, "cr_frame", None)
-    if frame is None or frame.f_globals.get("__name__", "").startswith(("standfast.", "anyio.")):
-        return ""
-    code, values = frame.f_code, frame.f_locals
-    names = (name for name in code.co_varnames if name in values and not _SECRET.search(name))
-    parts = [part for name in names for part in _Summary(values[name]).parts]
-    return token(*parts) if parts else ""
 
 
 def _limited(tokens: list[str]) -> tuple[str, ...]:
@@ -69,31 +58,23 @@ def _limited(tokens: list[str]) -> tuple[str, ...]:
     return (*tokens[: TOKENS_MAX - 1], token(*tokens[TOKENS_MAX - 1 :]))
 
 
-def _variables(function: Any) -> Iterator[tuple[str, Any, bool]]:
-    """Yields each name and value, and whether the function assigns to it."""
+def _variables(function: Any) -> Iterator[tuple[str, Any]]:
     if isinstance(function, functools.partial):
         named = {**{str(n): value for n, value in enumerate(function.args)}, **function.keywords}
-        yield from ((k, v, False) for k, v in named.items() if not _SECRET.search(k))
+        yield from ((k, v) for k, v in named.items() if not _SECRET.search(k))
         yield from _variables(function.func)
     elif isinstance(function, MethodType):
-        yield "self", function.__self__, False
+        yield "self", function.__self__
     elif isinstance(function, FunctionType):
-        code = function.__code__
+        bound = list(bound_values(function))
         named = dict(function.__kwdefaults__ or {})
-        parameters = reversed(code.co_varnames[: code.co_argcount])
-        named.update(zip(parameters, reversed(function.__defaults__ or ()), strict=False))
-        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        named.update((name, it) for name, it in bound if type(it) is not CellType)
+        for name, cell in (it for it in bound if type(it[1]) is CellType):
             with contextlib.suppress(ValueError):  # The variable is not assigned yet.
                 named[name] = cell.cell_contents
-        assigned = _assigned(code)
-        yield from ((k, v, k in assigned) for k, v in named.items() if not _SECRET.search(k))
+        yield from ((k, v) for k, v in named.items() if not _SECRET.search(k))
     else:
-        yield "self", function, False
-
-
-@functools.lru_cache(maxsize=1024)
-def _assigned(code: CodeType) -> frozenset[str]:
-    return frozenset(i.argval for i in dis.get_instructions(code) if i.opname == "STORE_DEREF")
+        yield "self", function
 
 
 class _Summary:
@@ -137,7 +118,7 @@ def _members(value: Any) -> Iterator[Any]:
             if not (isinstance(key, str) and _SECRET.search(key)):
                 yield from (key, member)
     elif issubclass(kind, (FunctionType, MethodType, functools.partial)):
-        yield from (member for _, member, _ in _variables(value))
+        yield from (member for _, member in _variables(value))
     elif not kind.__module__.startswith(("standfast", "asyncio", "anyio", "threading")):
         for name in getattr(kind, "__dataclass_fields__", None) or _attributes(value):
             if not name.startswith("_") and not _SECRET.search(name):

@@ -5,10 +5,11 @@ from __future__ import annotations
 import argparse
 import contextlib
 import dataclasses
+import functools
 import io
 import itertools
 import operator
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import Enum
@@ -26,11 +27,15 @@ from .objects import (
     Reader,
     Writer,
     has_parts,
+    has_slots,
     is_application,
+    is_connection,
     name_of,
     parts_of,
     set_attribute,
 )
+from .ownership import is_outside
+from .variables import holds_data
 
 ARRAY_ITEMS_MAX = 100_000
 """Only the shape of a larger array is checked for changes, unless it is from NumPy or pandas."""
@@ -38,7 +43,6 @@ ARRAY_ITEMS_MAX = 100_000
 APPENDED_CHARS_MIN = 64
 """A string of this length that grows is taken for a log, and only its new end is stored."""
 
-_CLIENT_SETTINGS = ("headers", "cookies", "params", "base_url", "auth", "api_key")
 NUMBERS = (int, float, Decimal)
 
 Kind = Literal["attribute", "key", "index"]
@@ -125,14 +129,23 @@ class _Node(NamedTuple):
 class Snapshot:
     """A shallow copy of each object below `roots`, except below those whose IDs are `skipped`."""
 
-    def __init__(self, roots: dict[str, Any], skipped: Collection[int]) -> None:
+    def __init__(self, roots: dict[str, Any], skipped: Container[int]) -> None:
         self.nodes: dict[int, _Node] = {}
         self._foreign: set[int] = set()
-        self._add(roots, lambda value: id(value) in skipped)
+        self._skipped, self.extensions = skipped, 0
+        self.extend(roots)
 
-    def add_variables(self, roots: dict[str, Any], is_foreign: Callable[[Any], bool]) -> None:
-        """Adds roots that are named `STEP VARIABLE`. Changes of foreign objects are ignored."""
-        known = len(self.nodes)
+    def extend(self, roots: dict[str, Any]) -> None:
+        """Adds contexts, and variables, which are named `STEP VARIABLE`."""
+        self.extensions += 1
+        vars(self).pop("_index", None)
+        contexts = {name: it for name, it in roots.items() if " " not in name}
+        self._add(contexts, lambda value: id(value) in self._skipped)
+        self._add_variables({name: it for name, it in roots.items() if " " in name})
+
+    def _add_variables(self, roots: dict[str, Any]) -> None:
+        """The frameworks' own objects in them are left out, like the worker's."""
+        known, is_foreign = len(self.nodes), functools.partial(is_outside, shared=self._skipped)
         # A context may consist of the attributes of a tool's `self`.
         new = {k: v for k, v in roots.items() if id(getattr(v, "__dict__", v)) not in self.nodes}
         self._add(new, is_foreign)
@@ -145,7 +158,9 @@ class Snapshot:
             if id(value) in self.nodes:
                 continue
             parts = None
-            if parent is None or (has_parts(value) and not is_skipped(value)):
+            if (parent is None and id(value) not in self._skipped) or (
+                has_parts(value) and not is_skipped(value)
+            ):
                 parts = attributes, items = parts_of(value)
                 entries = items.items() if isinstance(items, dict) else enumerate(items or ())
                 for is_named, children in ((True, attributes.items()), (False, entries)):
@@ -154,6 +169,55 @@ class Snapshot:
                     ]
             self.nodes[id(value)] = _Node(value, parts, parent, is_attribute, key)
 
+    def is_current(self) -> bool:
+        """Whether nothing has changed. This is many times faster than taking another snapshot."""
+        views, lengths, members, owners, tables, others = self._index
+        with contextlib.suppress(RuntimeError):  # A thread is changing a container.
+            return (
+                all(map(operator.is_, map(vars, owners), tables))
+                and list(map(len, views)) == lengths
+                and all(map(operator.is_, itertools.chain.from_iterable(views), members))
+                and all(_is_alike(it.parts, parts_of(it.value)) for it in others)
+            )
+        return False
+
+    @functools.cached_property
+    def _index(self) -> tuple[list[Any], ...]:
+        """Live views of the plain containers, their copies, and the nodes that are not plain."""
+        views: list[Any] = []
+        copies: list[Any] = []
+        owners, others = [], []
+        for node in self.nodes.values():
+            value, kind = node.value, type(node.value)
+            if node.parts is None or kind in (tuple, frozenset):
+                continue
+            attributes, items = node.parts
+            if kind in (list, set):
+                views.append(value)
+                copies.append(items)
+            elif kind is dict and isinstance(items, dict):
+                views += value, value.values()
+                copies += items, items.values()
+            elif items is None and not has_slots(value) and _has_table(value, attributes):
+                owners.append(value)
+                views += vars(value), vars(value).values()
+                copies += attributes, attributes.values()
+            else:
+                others.append(node)
+        members = list(itertools.chain.from_iterable(copies))
+        return views, list(map(len, copies)), members, owners, list(map(vars, owners)), others
+
+    def below(self, roots: Iterable[Any]) -> set[int]:
+        """Returns the IDs of the objects that some of its roots led to."""
+        pending, found = list(roots), set[int]()
+        for value in pending:
+            if (node := self.nodes.get(id(value))) and node.parts and id(value) not in found:
+                found.add(id(value))
+                attributes, items = node.parts
+                pending += attributes.values()
+                pending += items.values() if isinstance(items, dict) else items or ()
+        return found
+
     def overlaps(self, other: Snapshot) -> bool:
         common = (self.nodes[it] for it in self.nodes.keys() & other.nodes.keys())
         return any(it.parts and not isinstance(it.value, (tuple, frozenset)) for it in common)
@@ -161,7 +225,10 @@ class Snapshot:
     def is_mutable(self) -> bool:
         """Whether code that has the roots can make a change that a step would record."""
         nodes = (it for it in self.nodes.values() if it.key != "__pydantic_fields_set__")
-        return any(it.parts and not _is_frozen(it.value) for it in nodes)
+        data = (it for it in nodes if it.parts and not _is_frozen(it.value))
+        return any(
+            type(it.value) is not CellType or holds_data(it.value, self._skipped) for it in data
+        )
 
     def edits_to(self, later: Snapshot) -> Iterator[Edit]:
         for id, (value, old, *_) in self.nodes.items():
@@ -175,7 +242,8 @@ class Snapshot:
         """Summarises the objects that hold data, but whose changes cannot be stored."""
         ids = self.nodes if ids is None else ids
         opaque = ((id, it) for id in ids if (it := self.nodes.get(id)) and not it.parts)
-        return {id: _summary(it.value) for id, it in opaque if id not in self._foreign}
+        own = (it for it in opaque if it[0] not in self._foreign and it[0] not in self._skipped)
+        return {id: _summary(it.value) for id, it in own}
 
     def label(self, value: Any) -> str:
         root, *way = self._way(value)
@@ -225,6 +293,22 @@ class Snapshot:
     def classes(self) -> dict[str, type]:
         values = (it.value for it in self.nodes.values() if it.parts or isinstance(it.value, Enum))
         return {name_of(cls): cls for cls in set(map(type, values))}
+
+
+def _has_table(value: Any, attributes: Json) -> bool:
+    table = getattr(value, "__dict__", None)
+    return type(table) is dict and len(table) == len(attributes)
+
+
+def _is_alike(old: Any, new: Parts) -> bool:
+    for before, after in zip(old, new, strict=True):
+        if len(before or ()) != len(after or ()):
+            return False
+        if before and not all(map(operator.is_, before, after or ())):
+            return False
+        if isinstance(after, dict) and not all(map(operator.is_, before.values(), after.values())):
+            return False
+    return True
 
 
 def _is_frozen(value: Any) -> bool:
@@ -323,18 +407,9 @@ def _summary(value: Any) -> Any:
             return value.shape, is_small and hash(repr(value.__array__().tolist()))
         if isinstance(value, (dict, list, set)):
             return len(value)
-        if is_application(type(value).__module__) or isinstance(value, argparse.Namespace):
+        is_own = is_application(type(value).__module__) and not is_connection(value)
+        if is_own or isinstance(value, argparse.Namespace):
             public = {k: v for k, v in vars(value).items() if not k.startswith("_")}
             data = ((k, v) for k, v in public.items() if type(v) in BUILT_IN_NAMES)
             return {k: len(v) if has_parts(v) else v for k, v in data}
-        return client_settings(value)
-    return None
-
-
-def client_settings(value: Any) -> int | None:
-    """Returns a hash of the settings that a library's HTTP client adds to each request."""
-    with contextlib.suppress(Exception):
-        if settings := [it for name, it in vars(value).items() if name.endswith(_CLIENT_SETTINGS)]:
-            plain = (getattr(it, "jar", it) for it in settings)  # Cookies can share a name.
-            return hash(repr([list(it.items()) if hasattr(it, "items") else it for it in plain]))
     return None

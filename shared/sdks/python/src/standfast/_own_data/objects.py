@@ -13,7 +13,7 @@ import sys
 from collections import UserDict, UserList, defaultdict, deque
 from collections.abc import Callable, Mapping
 from enum import Enum
-from types import CellType, MemberDescriptorType, MethodType, SimpleNamespace
+from types import CellType, MemberDescriptorType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from .._codec import Channel, decode, pack, records
@@ -23,7 +23,6 @@ from .._codec.comparison import is_same
 from .._codec.decoding import FACTORIES
 from .._codec.frames import is_tabular, pack_tabular, unpack_tabular
 from .._codec.packing import Packer
-from .._worker.state import current
 from ..errors import CodecError
 from ..types import Json
 
@@ -44,8 +43,7 @@ class Parts(NamedTuple):
     items: dict[Any, Any] | list[Any] | None
 
 
-def note_task_package() -> None:
-    function = getattr(getattr(current.get(), "definition", None), "function", None)
+def note_task_package(function: Any) -> None:
     _task_packages.add(str(getattr(function, "__module__", "")).partition(".")[0])
 
 
@@ -71,18 +69,9 @@ def instance_attributes(value: Any) -> Json:
     return found if isinstance(found, dict) else {}
 
 
-def innermost(function: Any) -> Any:
-    """Returns the function below partial applications, instances and decorators."""
-    for _ in range(sys.getrecursionlimit()):
-        if issubclass(type(function), functools.partial):
-            function = function.func
-        elif type(function) is MethodType:
-            function = function.__func__
-        elif (inner := instance_attributes(function).get("__wrapped__")) is not None:
-            function = inner
-        else:
-            break
-    return function
+def is_connection(value: Any) -> bool:
+    """Whether a value is like a connection, which its owner opens again when it is missing."""
+    return any(hasattr(type(value), it) for it in ("close", *_LIVE_METHODS))
 
 
 def has_parts(value: Any) -> bool:
@@ -134,6 +123,10 @@ def parts_of(value: Any) -> Parts:
     if isinstance(value, (set, frozenset)):
         return Parts(attributes, dict.fromkeys(value))
     return Parts(attributes, list(value) if isinstance(value, _CONTAINERS) else None)
+
+
+def has_slots(value: Any) -> bool:
+    return bool(_layout(type(value))[0])
 
 
 def set_attribute(target: Any, name: str, value: Any) -> None:

@@ -1,18 +1,8 @@
-"""Reports what stored data and released programs rely on, and therefore cannot be an error."""
+"""Keeps the values of a sensitive job out of messages."""
 
 from __future__ import annotations
 
-import functools
-import logging
-
 from .._worker.state import current
-
-log = logging.getLogger("standfast")
-
-
-@functools.lru_cache(maxsize=1024)
-def warn_once(message: str) -> None:
-    log.warning("%s", message)
 
 
 def quoted(detail: object) -> str:

@@ -1,0 +1,1 @@
+"""Records the changes that tools, closures and methods make to the data of their task."""
