@@ -28,7 +28,7 @@ import standfast as sf
 from function_harness import FunctionTest
 from harness import until
 from standfast import sync
-from standfast.testing import ReplayMismatch, crash_test, replay, run_task
+from standfast.testing import crash_test, replay, run_task
 
 
 def now() -> float:
@@ -179,13 +179,6 @@ class Values(FunctionTest):
         self.assertEqual(list(output), [1999, random.Random(7).random()])
         self.assertEqual((set(years), random.getstate()), ({date.today().year}, state))
         self.assertEqual(pickle.loads(pickle.dumps(TIMES[:2])), TIMES[:2])
-
-    def test_an_old_journal_with_clock_readings_is_a_mismatch(self) -> None:
-        job = self.app.task(name="job")(lambda: None)
-        output = {"seen": 0, "events": [], "clock": [[1, 1]]}
-        entry = {"step": "asyncio.events-1", "status": "succeeded", "output": output}
-        journal: Any = {"function": "job", "input": {}, "entries": [entry], "open": []}
-        self.assertRaises(ReplayMismatch, replay, job, {**journal, "runtime": 4})
 
 
 class Clock(FunctionTest):

@@ -7,6 +7,7 @@ from typing import Any, cast
 
 from .._functions.calls import Call
 from .._functions.execution import Execution
+from .._own_data.old_contexts import restore_from_error, restore_from_output
 from .._own_data.recordings import Recording, roots_of, split_output, take_from_error
 from .._worker.state import AttemptState, Returned, current
 from ..errors import CallError, UsageError
@@ -57,8 +58,10 @@ async def with_changes(
     try:
         if tool:
             supplied.flag(tool, may_write or is_writer)
-        output, changes = split_output(await call(attempt))
+        output = restore_from_output(own, context, await call(attempt), is_skipped)
+        output, changes = split_output(output)
     except CallError as error:
+        restore_from_error(own, context, error.data, is_skipped)
         changes = take_from_error(error.data)
         raise
     finally:

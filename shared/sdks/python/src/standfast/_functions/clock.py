@@ -60,6 +60,16 @@ class Clock:
                 )
         return self.micros
 
+    def read_for_loop(self) -> int:
+        """This and the next two methods differ only for an `OldClock`."""
+        return self.read()
+
+    def label(self, own: str, seen: int) -> str:
+        return own
+
+    def library(self) -> str:
+        return ""
+
     def count(self, kind: str) -> int:
         """Returns how often this was called for `kind` since the last entry."""
         self._draws[kind] += 1

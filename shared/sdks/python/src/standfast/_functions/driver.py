@@ -220,9 +220,6 @@ class Driver:
         if code.runtime < Since.HINTS and code.entries and not code.returned:
             await self._pacing.finish_short_waits()
         code.changed.clear()
-        if isinstance(code.clock, OldClock) and (id := code.clock.unrepeatable):
-            cause = "OldJournal: it has values that only the SDK which recorded them can replay"
-            raise Mismatch(id, {"missing": id, "error": cause})
         if code.returned and not code.is_frozen:
             code.freeze(code.returned)
             is_success = not code.returned.error and not code.cleanup

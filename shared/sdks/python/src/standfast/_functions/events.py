@@ -150,7 +150,7 @@ class Events:
     def add_timer(self, delay: float, callback: Any, args: Any, context: Any) -> Timer:
         delay, name = min(max(delay, 0), DELAY_SECONDS_MAX), getattr(callback, "__name__", "")
         delay_ms, has_duration = round(delay * 1000), self.code.runtime >= Since.DURATIONS
-        key = self._key(f" {name} {delay_ms if has_duration else delay < SHORT_SECONDS}", delay_ms)
+        key = self._key(f"{name} {delay_ms if has_duration else delay < SHORT_SECONDS}", delay_ms)
         context = contextvars.copy_context() if context is None else context
         timer = Timer(self, key, delay, callback, args, context)
         if timer.is_sleep and (task := current_branch()):
@@ -177,7 +177,9 @@ class Events:
 
     def add_job(self, submit: Any, executor: Any, function: Any, args: Any) -> Any:
         is_thread = executor is None or isinstance(executor, ThreadPoolExecutor)
-        own = current_origin().branch(" NoneType") if is_thread else None
+        own = (
+            current_origin().branch(f"{self.code.clock.library()} NoneType") if is_thread else None
+        )
         if own and self.code.runtime >= Since.NATIVE_EVENTS:
             # With the function's context, a step that the thread calls is recorded.
             clock = (task_clock() or self.code.clock).fork()
@@ -218,7 +220,7 @@ class Events:
         return len(self.running_jobs) > self.code.waits.blocked_threads
 
     def _track(self, inner: asyncio.Future[Any], library: str) -> Job:
-        job = Job(self._key(f"{library} job", -1), inner)
+        job = Job(self._key("job", -1, library), inner)
         self._jobs += 1
         self.running_jobs[job] = None
         self._remember(job)
@@ -226,8 +228,9 @@ class Events:
         job.outer.add_done_callback(lambda _: self._job_delivered(job))
         return job
 
-    def _key(self, kind: str, delay_ms: int) -> Key:
-        return Key(current_origin().position(kind), self.code.seen, self.time_ms(), delay_ms)
+    def _key(self, kind: str, delay_ms: int, library: str = "") -> Key:
+        position = current_origin().position(f"{library or self.code.clock.library()} {kind}")
+        return Key(position, self.code.seen, self.time_ms(), delay_ms)
 
     def _remember(self, event: Event) -> None:
         if self.code.is_catching_up:

@@ -169,7 +169,7 @@ class Execution(Scheduler):
 
     def branch_kind(self, name: str) -> str:
         """A library's tasks come and go with its connections, so each name has its own counter."""
-        return name if self.runtime >= Since.NAMED_BRANCHES else " coroutine"
+        return name if self.runtime >= Since.NAMED_BRANCHES else f"{self.clock.library()} coroutine"
 
     def timer_branch(self) -> Any:
         """Returns the `Branch` that can wait for a timer in place of the caller's `time.sleep`."""
@@ -327,7 +327,8 @@ class Execution(Scheduler):
         call.state = None if self.cleanup else self.state
         if self.runtime >= Since.HINTS:
             point = self.seen, self.events_seen, self.delivered_at
-            hint = Hint(*point, call.position, call.label, call.captures, call.lists_changes)
+            label = self.clock.label(call.label, self.seen)
+            hint = Hint(*point, call.position, label, call.captures, call.lists_changes)
             call.hint = str(hint)
         if self.replay.records or self.replay.unmatched:
             self.replay.add(call)

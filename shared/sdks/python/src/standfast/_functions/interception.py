@@ -167,7 +167,7 @@ def _wrap_loop(loop: Any) -> None:
         owner, own_clock = owner_of(context), owner_of(None) and task_clock()
         if not (owner or own_clock):
             return at(when, callback, *args, context=context)
-        delay = when - (own_clock.read() / 1e6 if own_clock else clock())
+        delay = when - (own_clock.read_for_loop() / 1e6 if own_clock else clock())
         if timer := owner and owner.call_later(delay, callback, args, context):
             return timer
         context = contextvars.copy_context() if context is None else context
@@ -175,7 +175,7 @@ def _wrap_loop(loop: Any) -> None:
 
     def time() -> Any:
         if current.get() is not None and owner_of(None) and (own_clock := task_clock()):
-            return own_clock.read() / 1e6
+            return own_clock.read_for_loop() / 1e6
         return clock()
 
     def create_task(coro: Any, **options: Any) -> Any:

@@ -1,77 +1,142 @@
-"""Recognizes the journals of earlier releases that this one cannot replay exactly.
+"""Replays the clock readings and random numbers of journals from before version 5.
 
-Those releases chose by the calling frame which clock readings and random numbers to record, and
-restored contexts at module level. Such a task ends in a replay mismatch, so it stays on its build.
+Those releases chose by the calling frame which of them to repeat, so this module has to do the
+same. It is the only one that reads frames, and it does so only for such a journal.
 """
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import AsyncIterator, Iterable
+import bisect
+import hashlib
+import secrets
+import sys
+from collections.abc import Iterable
+from types import FrameType
 from typing import Any
 
-from .._agents.nesting import in_agent
-from .._codec.markers import MARKER
+from .._own_data.objects import is_application, note_task_package
+from .._worker.state import current
 from ..types import Json
 from .calls import Hint
-from .clock import Clock
+from .clock import Clock, unrecorded
 from .events import own_kind
+from .origins import origin
 
-_SEED_PREFIX = "~"
-"""Begins the label of an agent's call, where it was followed by a seed."""
+_OF_AGENT, _OF_OTHER = "~", "="
+"""Precede the seed in the label of a call."""
 
-_UUID_DRAW = "16 bytes"
+_HOOKS = {f"{__package__}.{name}" for name in ("old_journals", "random_hooks", "redirects")}
+_INTERMEDIARIES = {*_HOOKS, "random", "uuid", "pydantic.main", "pydantic._internal._dataclasses"}
+
+_CALL_AT = (f"{__package__}.interception", "call_at")
+_DEADLINE_CHECKS = {
+    ("asyncio.timeouts", "reschedule"),
+    ("anyio._backends._asyncio", "_timeout"),
+    ("async_timeout", "_reschedule"),
+}
+"""These expire a timeout without a timer if its deadline has passed."""
+
+_ANYIO_READERS = {"current_time", "sleep_until"}
+"""These read the clock for their caller."""
 
 
 class OldClock(Clock):
-    """The clock of a journal without a start and a seed."""
+    """Serves what the journal has. Any other value follows the present rules, with a new seed."""
 
     def __init__(self, now_ms: int, seed: str, entries: Iterable[Json], open: Json) -> None:
         records = {**{entry["step"]: entry for entry in entries}, **open}
-        super().__init__(next(iter(records.values())).get("at_ms", now_ms), seed)
-        #: A call that depends on a value which this replay cannot repeat.
-        self.unrepeatable = next(
-            (id for id, it in records.items() if _is_unrepeatable(id, it)), None
-        )
-        #: The agent runs that are starting, before `in_agent` is set.
-        self.starting_runs = 0
-        #: The agents' calls that have yet to be delivered.
-        self._seeded = [id for id, it in records.items() if _has_seed(id, it)]
+        super().__init__(next(iter(records.values()), {}).get("at_ms", now_ms), seed)
+        #: By the entries seen, latest first: a time, and a count of readings 1 µs apart.
+        self._runs: dict[int, list[list[int]]] = {}
+        #: With the entries seen. A seed serves the draws up to its call, and the last one the rest.
+        with unrecorded():
+            self._seeds = [(sys.maxsize, secrets.token_urlsafe(16))]
+        for id, fields in records.items():
+            if own_kind(id):
+                for run in (output := fields.get("output") or {}).get("clock", ()):
+                    self._runs.setdefault(output["seen"], []).append(list(run))
+            elif (hint := Hint.parse(fields.get("hint"))) and hint.label[1:]:
+                if hint.label.startswith((_OF_AGENT, _OF_OTHER)):
+                    self._seeds.append((hint.seen, hint.label[1:]))
+        self._seeds.sort()
+        for runs in self._runs.values():
+            runs.sort(reverse=True)
+        #: The running callback, whether a library has read the clock in it to compute a deadline,
+        #: and whether that deadline has yet to be checked.
+        self._callback: object = None
+        self._is_relative = self._is_unchecked = False
 
-    def deliver(self, entry: Json) -> None:
-        super().deliver(entry)
-        if entry["step"] in self._seeded:
-            self._seeded.remove(entry["step"])
+    def read_for_loop(self) -> int:
+        code: Any = current.get()
+        if not (self._is_recorded(code, sys._getframe(1)) and (runs := self._runs.get(code.seen))):
+            return self.read()
+        micros, count = runs.pop()
+        if count > 1:
+            runs.append([micros + 1, count - 1])
+        self.advance(micros)
+        return micros
+
+    def _is_recorded(self, code: Any, frame: FrameType) -> bool:
+        """The readings of the task's own code were, and the checks of its absolute deadlines."""
+        if code.callback is not self._callback:
+            self._callback, self._is_relative, self._is_unchecked = code.callback, False, False
+        if _name(frame) == _CALL_AT or not (caller := frame.f_back):
+            return not self._is_relative
+        if _name(caller) not in _DEADLINE_CHECKS:
+            self._is_relative = self._is_unchecked = _is_library(caller, code.definition.function)
+        elif self._is_unchecked:
+            self._is_unchecked = False
+        else:  # anyio checks again when its timer fires.
+            self._is_relative = bool(caller.f_back and caller.f_back.f_code.co_name == "_run")
+        return not self._is_relative
 
     def draw(self, kind: str, size: int) -> bytes:
-        was_recorded = kind in ("random", _UUID_DRAW) or kind.endswith(" bits")
-        # Within a run, the caller is the framework, or a hook that shapes a model's request.
-        if was_recorded and self._seeded and not (in_agent.get() or self.starting_runs):
-            self.unrepeatable = self._seeded[0]
-        return super().draw(kind, size)
+        """The application's own calls of `random` and `uuid4` were seeded."""
+        frame, modules = sys._getframe(1), set()
+        while (module := _name(frame)[0]) in _INTERMEDIARIES and frame.f_back:
+            modules.add(module)
+            frame = frame.f_back
+        code: Any = current.get()
+        note_task_package(code.definition.function)
+        is_seedable = kind == "random" or kind.removesuffix(" bits").isdigit()
+        is_uuid = kind.endswith(" bytes") and "uuid" in modules
+        if not ((is_seedable or is_uuid) and is_application(module) and (branch := origin.get())):
+            return super().draw(kind, size)
+        position = branch.position(f"random {is_seedable} {frame.f_code.co_name}")
+        key = _OF_AGENT + self._seed_at(code.seen) + position
+        return hashlib.shake_128(key.encode()).digest(size)
+
+    def label(self, own: str, seen: int) -> str:
+        """Adds the seed to a call's label, because the server stores none for such a journal."""
+        return (own or _OF_OTHER) + self._seed_at(seen) if own in ("", _OF_AGENT) else own
+
+    def _seed_at(self, seen: int) -> str:
+        return self._seeds[bisect.bisect_left(self._seeds, (seen, ""))][1]
+
+    def library(self) -> str:
+        """Returns the installed package that is calling asyncio. It had counters of its own."""
+        frame = sys._getframe(1)
+        while _name(frame)[0].startswith(("asyncio.", "standfast.")):
+            if frame.f_code.co_name == "_run" or not frame.f_back:  # The callback began here.
+                return ""
+            frame = frame.f_back
+        is_installed = "-packages" in frame.f_code.co_filename
+        return str(frame.f_globals.get("__package__")).partition(".")[0] if is_installed else ""
 
 
-@contextlib.asynccontextmanager
-async def starting_run(clock: OldClock, run: Any) -> AsyncIterator[Any]:
-    """Enters `run`, for which the framework draws IDs of its own."""
-    async with contextlib.AsyncExitStack() as stack:
-        clock.starting_runs += 1
-        try:
-            started = await stack.enter_async_context(run)
-        finally:
-            clock.starting_runs -= 1
-        yield started
+def _name(frame: FrameType) -> tuple[str, str]:
+    return str(frame.f_globals.get("__name__")), frame.f_code.co_name
 
 
-def _is_unrepeatable(id: str, fields: Json) -> bool:
-    """Whether a call has clock readings, or changes to a context at module level."""
-    if own_kind(id):
-        return "clock" in (fields.get("output") or ())
-    with contextlib.suppress(LookupError, TypeError):
-        return "shared" in fields["output"][MARKER]["changes"]
-    return False
+def _package(frame: FrameType) -> str:
+    return _name(frame)[0].partition(".")[0]
 
 
-def _has_seed(id: str, fields: Json) -> bool:
-    hint = None if own_kind(id) else Hint.parse(fields.get("hint"))
-    return bool(hint and hint.label.startswith(_SEED_PREFIX) and hint.label != _SEED_PREFIX)
+def _is_library(frame: FrameType, function: object) -> bool:
+    """Whether a frame belongs to asyncio, the SDK, or an installed package that is not the app."""
+    while frame.f_code.co_name in _ANYIO_READERS and _package(frame) == "anyio" and frame.f_back:
+        frame = frame.f_back
+    package = _package(frame)
+    if package == str(getattr(function, "__module__", "")).partition(".")[0]:
+        return False
+    return package in ("asyncio", "anyio", "standfast") or "-packages" in frame.f_code.co_filename

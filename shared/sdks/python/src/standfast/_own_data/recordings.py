@@ -70,9 +70,9 @@ def split_output(output: Any) -> tuple[Any, Json | None]:
     return mark(body, marker), changes
 
 
-def take_from_error(data: Json) -> Json | None:
+def take_from_error(data: Json, field: str = _ERROR_FIELD) -> Json | None:
     """Removes the recorded changes from the data of a failure, and returns them."""
-    text = data.pop(_ERROR_FIELD, None)
+    text = data.pop(field, None)
     return json.loads(zlib.decompress(base64.b64decode(text))) if text else None
 
 

@@ -140,7 +140,7 @@ class Journal:
     async def make(self, call: Call) -> Any:
         stored = from_output(await make(call))
         changes = unmark(stored)[1].get("changes", {})
-        if changes.keys() & {"log"} or changes.get("set"):
+        if changes.keys() & {"log", "shared"} or changes.get("set"):
             self._changers.update(self._lineage(call.id))
         if sender := split_extras(stored)[1].get("sender"):
             self.senders.add(sender)

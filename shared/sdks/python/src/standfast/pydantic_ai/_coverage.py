@@ -12,9 +12,7 @@ from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, Wra
 from .._agents.metering import is_metered
 from .._agents.nesting import in_agent
 from .._agents.runs import predates_coverage
-from .._functions.clock import task_clock
 from .._functions.execution import Execution
-from .._functions.old_journals import OldClock, starting_run
 from .._worker.state import current
 from ._cancellation import cancellable
 from ._capability import Durability
@@ -39,8 +37,7 @@ def covered(start: Callable[..., Any], agent: Agent[Any, Any], options: dict[str
         capabilities.append(_Relaying())
     start = functools.partial(start, **{**options, "capabilities": capabilities})
     token = options.get("cancellation_token")
-    run = cancellable(start, token) if token and is_in_task else start()
-    return starting_run(clock, run) if isinstance(clock := task_clock(), OldClock) else run
+    return cancellable(start, token) if token and is_in_task else start()
 
 
 def guarded(agent: Agent[Any, Any], options: dict[str, Any]) -> dict[str, Any]:
