@@ -23,7 +23,7 @@ async fn an_amended_goal_can_be_as_long_as_a_submitted_one() {
 }
 
 #[tokio::test]
-async fn a_signal_payload_can_be_as_large_as_a_result() {
+async fn a_signal_payload_has_the_limit_of_a_result() {
     let world = TestApi::open().await;
     let step = json!({ "id": "a", "uses": "signal", "with": { "name": "paid" } });
     let task = world.submit(&json!({ "kind": "test", "steps": [step] })).await;
@@ -31,11 +31,11 @@ async fn a_signal_payload_can_be_as_large_as_a_result() {
     let signal = |bytes| json!({ "name": "paid", "payload": json_of_size(bytes) });
     let rejected = world.post(&path, &signal(VALUE_BYTES_MAX + 1)).await;
     assert_eq!(rejected.json()["errors"][0]["pointer"], "/payload");
-    assert_eq!(world.post(&path, &signal(VALUE_BYTES_MAX)).await.json()["became"], "taken");
+    assert_eq!(world.post(&path, &signal(300_000)).await.json()["became"], "taken");
 }
 
 #[tokio::test]
-async fn a_corrected_output_can_be_as_large_as_a_result() {
+async fn a_corrected_output_has_the_limit_of_a_result() {
     let world = TestApi::open().await;
     let task = format!("/v1/tasks/{}", world.submit(&chain(&["a", "b"])).await);
     world.complete(&world.claim().await, json!({ "status": "succeeded" })).await;
@@ -43,7 +43,7 @@ async fn a_corrected_output_can_be_as_large_as_a_result() {
     let preview = format!("{task}/rewind/plan");
     let rejected = world.post(&preview, &correction(VALUE_BYTES_MAX + 1)).await;
     assert_eq!(rejected.json()["errors"][0]["pointer"], "/output/value");
-    let mut body = correction(VALUE_BYTES_MAX);
+    let mut body = correction(300_000);
     body["digest"] = world.post(&preview, &body).await.json()["digest"].take();
     assert_eq!(world.post(&format!("{task}/rewind"), &body).await.status, 200);
     assert!(

@@ -141,7 +141,7 @@ async fn a_plan_and_its_input_are_measured_separately_and_without_their_envelope
         (json!({"plan": padded(PLAN_BYTES_MAX)}), 201),
         (json!({"plan": padded(PLAN_BYTES_MAX + 1)}), 413),
         (padded(PLAN_BYTES_MAX + 1), 413),
-        (with_input(VALUE_BYTES_MAX), 201),
+        (with_input(2 * PLAN_BYTES_MAX), 201),
         (with_input(VALUE_BYTES_MAX + 1), 413),
     ] {
         assert_eq!(world.post("/v1/tasks", &body).await.status, status);

@@ -253,6 +253,7 @@ pub(crate) mod tests {
             kind: TaskKind::new("refund").unwrap(),
             goal: String::new(),
             input: Value::Null,
+            large_start_sha256: None,
             owner: who("user:ana"),
             submitted_by: who("user:ana"),
             viewers: Vec::new(),

@@ -37,7 +37,7 @@ pub(crate) fn shard_of_text(text: &str) -> u32 {
 }
 
 /// Returns the digest by which a call finds the cancellation of the same task.
-pub(crate) fn start_digest(kind: &TaskKind, input: &Value) -> String {
+pub fn start_digest(kind: &TaskKind, input: &Value) -> String {
     digest_of(&(kind, input))
 }
 

@@ -42,7 +42,7 @@ pub(super) fn kept_records(
 
 fn summarize(stored: &StoredRecord) -> Option<StoredRecord> {
     let Ok(Record::Meta(mut meta)) = Record::decode(&Key::Meta, &stored.bytes) else { return None };
-    (meta.input, meta.output) = (Value::Null, None);
+    (meta.input, meta.large_start_sha256, meta.output) = (Value::Null, None, None);
     if let Some(parent) = &mut meta.parent {
         parent.item = None;
     }

@@ -26,7 +26,7 @@ use crate::ports::{
 /// Bytes of an input or result that stays in the store: an inline output and its envelope.
 const VALUE_BYTES_MAX: usize = OUTPUT_INLINE_BYTES_MAX + 64;
 /// Maximum bytes of a task's or step's definition that stays in the store. These are read often, so
-/// the limit is high enough that only an input can exceed it, never a plan's steps.
+/// the limit is high enough that only run-time data can exceed it, never a submitted plan.
 const DEFINITION_BYTES_MAX: usize = 2 * PLAN_BYTES_MAX;
 
 /// A store that moves large records to blobs, and serves [`Key::Blob`].
@@ -100,8 +100,8 @@ fn is_large((field, bytes): &(String, Option<Vec<u8>>)) -> bool {
     let bytes = bytes.as_ref().map_or(0, Vec::len);
     bytes > VALUE_BYTES_MAX
         && match field.split('/').next() {
-            Some("with" | "check" | "out" | "result" | "signal") => true,
-            Some("meta" | "def" | "input" | "inherited") => bytes > DEFINITION_BYTES_MAX,
+            Some("with" | "check" | "out" | "result" | "signal" | "input") => true,
+            Some("meta" | "def" | "inherited") => bytes > DEFINITION_BYTES_MAX,
             _ => false,
         }
 }

@@ -5,6 +5,7 @@ mod added_steps;
 mod announced;
 mod arguments;
 pub(crate) mod flow;
+mod size;
 mod upstream;
 
 use std::borrow::Cow;
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 use standfast_domain::arguments::to_input;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{HandlerName, Principal, StepId};
-use standfast_domain::json::{PLAN_BYTES_MAX, VALUE_BYTES_MAX};
 use standfast_domain::plan::{
     ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, read,
 };
@@ -24,15 +24,15 @@ use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::record::EffectClass;
 use standfast_domain::time::Span;
 use standfast_expressions::json_schema::schema_fault;
-use standfast_expressions::{Expression, References, find_faults_and_references, json_bytes};
+use standfast_expressions::{Expression, References, find_faults_and_references};
 
 pub use self::added_steps::{AddedStepsContext, prepare_added_steps, prepare_call};
 pub(crate) use self::announced::AnyInput;
 pub use self::announced::{Announced, AnnouncedHandlers};
 pub(crate) use self::arguments::InputSchema;
 use self::arguments::conform_plan;
+pub use self::size::check_size;
 use self::upstream::UpstreamIndex;
-use crate::RequestError;
 use crate::commands::trace_context;
 use crate::runtime::resolve::reads_only_args;
 
@@ -70,20 +70,6 @@ pub struct SubmissionInput {
     pub key: Option<String>,
     /// The W3C trace context. A malformed one is ignored, as the standard requires.
     pub traceparent: Option<String>,
-}
-
-/// Checks the size of an unvalidated plan. Its input has a limit of its own.
-pub fn check_size(body: &Value) -> Result<(), RequestError> {
-    let input: usize =
-        ["input", "arguments"].iter().filter_map(|it| body.get(it)).map(json_bytes).sum();
-    let sizes =
-        [("input", input, VALUE_BYTES_MAX), ("plan", json_bytes(body) - input, PLAN_BYTES_MAX)];
-    match sizes.into_iter().find(|(_, found, most)| found > most) {
-        Some((what, found, most)) => Err(RequestError::TooLarge(format!(
-            "the {what} has {found} bytes, and the limit is {most}"
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Parses and validates a plan, and reports all errors at once.

@@ -145,7 +145,9 @@ impl Engine {
                     let related = match record {
                         Record::Header(header) => header.series(),
                         Record::Meta(meta) => {
-                            all.with_input.extend((!meta.input.is_null()).then(|| task.clone()));
+                            let has_input =
+                                !meta.input.is_null() || meta.large_start_sha256.is_some();
+                            all.with_input.extend(has_input.then(|| task.clone()));
                             let source = meta.forked_from.as_ref().map(|it| &it.task);
                             meta.parent.as_ref().map(|link| &link.ancestors[0]).or(source)
                         }

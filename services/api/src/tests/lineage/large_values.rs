@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use standfast_domain::json::VALUE_BYTES_MAX;
+use standfast_domain::state::view::View;
 
 use super::{Function, Scenario, call, with};
 use crate::tests::scenario::step;
@@ -10,7 +11,7 @@ const MESSAGES: &str = "/v1/conversations/other/messages?key=k";
 
 /// Returns a value that is too large for a task's own records.
 fn large(letter: &str) -> Value {
-    json!(letter.repeat(2_200_000))
+    json!(letter.repeat(300_000))
 }
 
 async fn idle_installation() -> Scenario {
@@ -40,13 +41,27 @@ impl Function {
 async fn a_function_receives_a_large_input_also_in_a_fork() {
     let input = json!({ "text": large("a") });
     let function = Function::start(json!({ "input": input })).await;
-    assert!(function.claim["input"] == input);
+    assert!(function.claim["input"] == input && function.task.get("input").await == input);
+    let meta_bytes = |view: &View| Ok(json!(view.meta()?).to_string().len());
+    let engine = function.task.world.api.engine();
+    assert!(engine.query(&function.task.id(), meta_bytes).await.unwrap() < 1_000);
     function.finish().await;
     let changed = json!({ "text": large("b") });
     let fork = function.task.fork(json!({ "from": "0", "input": changed })).await;
     let fork = Function::claim(&fork).await;
     assert!(fork.claim["input"] == changed);
     fork.finish().await;
+}
+
+#[tokio::test]
+async fn templates_read_a_large_input_before_and_after_its_correction() {
+    let steps = json!([{ "id": "a", "uses": "echo", "with": { "text": "${{ input.text }}" } }]);
+    let task =
+        Scenario::start_with(steps, json!({ "input": { "text": large("a"), "n": 1 } })).await;
+    assert!(task.run("a", json!({})).await["input"]["text"] == large("a"));
+    task.rewind(json!({ "input": { "text": large("b") } })).await;
+    assert!(task.run("a", json!({})).await["input"]["text"] == large("b"));
+    task.assert_state("completed").await;
 }
 
 #[tokio::test]
@@ -57,18 +72,6 @@ async fn a_large_signal_waits_for_the_next_generation() {
     next.wait_for("go", "go").await;
     assert!(next.last_output().await == large("a"));
     next.finish().await;
-}
-
-#[tokio::test]
-async fn a_task_buffers_a_bounded_size_of_signals() {
-    let function = Function::begin().await;
-    let signal = json!({ "name": "go", "payload": "x".repeat(VALUE_BYTES_MAX - 2) });
-    for _ in 0..4 {
-        function.task.ok("own", "signals", signal.clone()).await;
-    }
-    let refused = function.task.send("own", "POST", "signals", signal).await.json();
-    assert!(refused["detail"].as_str().unwrap().contains("can buffer 64 MiB"), "{refused}");
-    function.task.ok("own", "signals", json!({ "name": "go", "payload": "small" })).await;
 }
 
 #[tokio::test]
@@ -108,8 +111,8 @@ async fn large_messages_start_and_steer_a_turn_and_follow_its_correction() {
 #[tokio::test]
 async fn a_page_of_large_messages_ends_early() {
     let scenario = idle_installation().await;
-    for _ in 0..3 {
-        send_message(&scenario, json!("x".repeat(VALUE_BYTES_MAX / 2))).await;
+    for length in [1, VALUE_BYTES_MAX - 2, 1] {
+        send_message(&scenario, json!("x".repeat(length))).await;
     }
     for (query, expected) in [("&from=1", [1, 2]), ("", [2, 3])] {
         let numbers = listed(&scenario, query).await.into_iter().map(|it| it["number"].clone());

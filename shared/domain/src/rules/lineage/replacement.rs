@@ -156,7 +156,7 @@ pub fn is_cancelled_rerun(task: &View, earlier: &TaskId) -> Result<bool, DecideE
     let Some(Record::Meta(meta)) = task.get(&task.key_of(earlier, Key::Meta))? else {
         return Ok(false);
     };
-    let is_same = cancelled.start_sha256 == start_digest(&meta.kind, &meta.input);
+    let is_same = cancelled.start_sha256 == meta.start_digest();
     Ok(is_same && is_latest_start(task, link)?)
 }
 
@@ -181,7 +181,7 @@ fn cancellation_of(task: &View) -> Result<Option<(CancelledTask, &ParentLink)>, 
     let cancelled = CancelledTask {
         task: first.clone(),
         step: link.position.step.clone(),
-        start_sha256: start_digest(&meta.kind, &meta.input),
+        start_sha256: meta.start_digest(),
         by: stop.by,
         reason: stop.reason,
         revivable_from: stop.at.max(restartable_from(header)),
@@ -232,7 +232,7 @@ pub fn child_restart(
         let is_same = cancelled.start_sha256 == start_digest(&plan.kind, &plan.input);
         return Ok(is_same.then(|| ChildRestart::after(cancelled, step, restart)));
     }
-    if meta.parent.is_none() || meta.kind != plan.kind || meta.input != plan.input {
+    if meta.parent.is_none() || meta.start_digest() != start_digest(&plan.kind, &plan.input) {
         return Ok(None);
     }
     let is_restarted = restart.is_some_and(|it| it.at >= restartable_from(header));

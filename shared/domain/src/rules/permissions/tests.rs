@@ -17,6 +17,7 @@ fn meta() -> Meta {
     Meta {
         kind: TaskKind::new("k").unwrap(),
         goal: String::new(),
+        large_start_sha256: None,
         input: Value::Null,
         owner: who("user:owner"),
         submitted_by: who("user:submitter"),

@@ -239,3 +239,24 @@ fn names(meta: &Meta, sent: &Signal, given: &DecisionContext) -> Vec<Principal> 
     let is_actor = |name| matches_actor(&audience::resolve(name, meta), &sent.groups, given);
     meta.senders.iter().filter(|name| is_actor(name)).cloned().collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_buffer_of_large_signals_still_takes_small_ones() {
+        let signal = SignalName { name: "go".to_owned(), key: None };
+        let kept = [KeptSignal {
+            number: 1,
+            signal: signal.clone(),
+            from: Vec::new(),
+            may_answer: true,
+            at: Time(0),
+            large_bytes: LARGE_KEPT_BYTES_MAX - 300_000,
+        }];
+        for (bytes, fits) in [(0, true), (300_000, true), (300_001, false)] {
+            assert_eq!(require_capacity(&kept, &signal, bytes).is_ok(), fits, "{bytes}");
+        }
+    }
+}

@@ -18,7 +18,7 @@ use crate::state::record::{
     DEPENDENTS_CHUNK, Definition, Dependent, Key, LIST_CHUNK, Meta, Outgoing, ParentLink, Record,
     ResultQueue, StopMode,
 };
-use crate::state::superseded::Superseded;
+use crate::state::superseded::{Superseded, start_digest};
 use crate::state::view::View;
 use crate::time::{Span, Time};
 
@@ -128,13 +128,16 @@ pub(crate) fn decide(
     }
     require_open_parents(view, submission)?;
     let plan = &submission.plan;
-    let mut payloads = vec![(Key::Meta, Record::Meta(Box::new(meta(submission, given))))];
+    let meta = meta(submission, given);
+    let large_input = meta.large_start_sha256.as_ref().map(|_| Record::Value(plan.input.clone()));
+    let mut payloads = vec![(Key::Meta, Record::Meta(Box::new(meta)))];
     payloads.extend(submission.outgoing.iter().map(|(id, message)| {
         let outgoing = Outgoing { at: given.now, message: message.clone() };
         (Key::Outgoing(id.clone()), Record::Outgoing(outgoing))
     }));
     payloads.extend(definitions(submission));
     let records_sha256 = RecordsDigest::of(&payloads);
+    payloads.extend(large_input.map(|input| (Key::Input(0), input)));
     let names: Vec<StepId> =
         plan.steps.iter().chain(&plan.finally).map(|step| step.id.clone()).collect();
     payloads.extend(chunks(&names, LIST_CHUNK, Key::Order));
@@ -199,10 +202,12 @@ fn chunks(names: &[StepId], size: usize, key: fn(u32) -> Key) -> Vec<(Key, Recor
 
 fn meta(submission: &Submission, given: &DecisionContext) -> Meta {
     let plan = &submission.plan;
+    let is_large = crate::json::large_bytes(&plan.input) > 0;
     Meta {
         kind: plan.kind.clone(),
         goal: plan.goal.clone(),
-        input: plan.input.clone(),
+        input: if is_large { Value::Null } else { plan.input.clone() },
+        large_start_sha256: is_large.then(|| start_digest(&plan.kind, &plan.input)),
         owner: plan.owner.clone().unwrap_or_else(|| submission.submitted_by.account()),
         submitted_by: submission.submitted_by.clone(),
         viewers: viewers(plan),

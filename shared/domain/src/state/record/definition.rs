@@ -11,7 +11,7 @@ use crate::plan::flow::TaskFlow;
 use crate::plan::{Deadline, EffectClass, StepPlan, present};
 use crate::state::ceiling::Ceiling;
 use crate::state::lease::Lease;
-use crate::state::superseded::ParentStep;
+use crate::state::superseded::{ParentStep, start_digest};
 use crate::time::{Span, Time};
 
 /// The immutable data of a submission.
@@ -21,9 +21,13 @@ pub struct Meta {
     /// The author's description of the goal.
     #[serde(default)]
     pub goal: String,
-    /// Values that templates read as `input`.
+    /// Values that templates read as `input`. Null if they are large.
     #[serde(default)]
     pub input: Value,
+    /// Set if the input is large: the [`Self::start_digest`]. The input then has its own record,
+    /// because most requests read this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub large_start_sha256: Option<String>,
     /// The first owner. [`Ownership`] has the current one.
     pub owner: Principal,
     /// Who submitted it.
@@ -357,11 +361,17 @@ impl Meta {
         self.parent.as_ref().is_some_and(|parent| !parent.detached)
     }
 
+    /// Returns the digest of its kind and its submitted input.
+    pub fn start_digest(&self) -> String {
+        self.large_start_sha256.clone().unwrap_or_else(|| start_digest(&self.kind, &self.input))
+    }
+
     /// Returns a copy with only the fields that listing needs.
     pub fn listing(&self) -> Self {
         Self {
             goal: String::new(),
             input: Value::Null,
+            large_start_sha256: None,
             ceiling: Ceiling::default(),
             lease: Lease::default(),
             parent: None,

@@ -102,7 +102,14 @@ impl View {
         {
             return Ok(input);
         }
-        Ok(&self.meta()?.input)
+        let meta = self.meta()?;
+        if meta.large_start_sha256.is_none() {
+            return Ok(&meta.input);
+        }
+        match self.get(&Key::Input(0))? {
+            Some(Record::Value(input)) => Ok(input),
+            _ => Err(CommandRejection::TaskNotFound(self.task().clone()).into()),
+        }
     }
 
     /// Returns the task's current input.

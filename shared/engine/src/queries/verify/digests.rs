@@ -10,6 +10,7 @@ use standfast_domain::state::event::{
 use standfast_domain::state::record::{
     Definition, EffectStatus, Key, LIST_CHUNK, Record, StepVersion,
 };
+use standfast_domain::state::superseded::start_digest;
 
 use super::stored::{FoundRecord, read_found, read_one};
 use crate::ports::StoreError;
@@ -124,10 +125,24 @@ async fn plan_mismatches(
         }
         Change::TaskSubmitted { records_sha256, .. } if !records_sha256.is_empty() => {
             let plan = submitted_plan(engine, task).await?;
-            Ok(plan.compare("the plan (`meta`, or a step's definition)", records_sha256))
+            let mut found =
+                plan.compare("the plan (`meta`, or a step's definition)", records_sha256);
+            found.extend(large_input(engine, task).await?);
+            Ok(found)
         }
         _ => Ok(Vec::new()),
     }
+}
+
+/// Compares an input that has its own record with the digest in `meta`.
+async fn large_input(engine: &Engine, task: &TaskId) -> Result<Option<Mismatch>, EngineError> {
+    let (meta, key) = (read_one(engine, task, &Key::Meta).await?, Key::Input(0));
+    let Some(Record::Meta(meta)) = meta.record() else { return Ok(None) };
+    let Some(said) = &meta.large_start_sha256 else { return Ok(None) };
+    let is_intact = matches!(read_one(engine, task, &key).await?.record(),
+        Some(Record::Value(input)) if start_digest(&meta.kind, input) == *said);
+    let message = "the input of the task is missing or damaged".to_owned();
+    Ok((!is_intact).then_some(Mismatch { record: Some(key), message, is_plan: false }))
 }
 
 /// Compares the data that a step inherited from another task with its recorded digests.

@@ -110,12 +110,7 @@ fn task_input(view: &View, confirmation: Option<u32>) -> Result<Value, DecideErr
         0 => None,
         _ => round_as_of(view, Key::Input, last, confirmation)?,
     };
-    let Some(round) = round else { return Ok(view.meta()?.input.clone()) };
-    view.require([Key::Input(round)])?;
-    match view.get(&Key::Input(round))? {
-        Some(Record::Value(input)) => Ok(input.clone()),
-        _ => Ok(view.meta()?.input.clone()),
-    }
+    view.input_at(round.unwrap_or(0)).cloned()
 }
 
 /// Finds the latest round up to `last` that stored a value before an effect was confirmed. Without
