@@ -58,9 +58,8 @@ impl RabbitUnderTest {
         let names = self.broker.settings().names();
         let queues =
             [names.intake(), names.rejected(), names.dead_steps(), self.steps(&work_queue())];
-        for queue in
-            queues.iter().chain(&[self.steps(&other_queue()), format!("{}.reply", self.prefix)])
-        {
+        let [mailbox, reply] = ["mailbox", "reply"].map(|name| format!("{}.{name}", self.prefix));
+        for queue in queues.iter().chain(&[self.steps(&other_queue()), mailbox, reply]) {
             raw.delete_queue(queue).await;
         }
         for exchange in [names.exchange(), names.dead_exchange(), names.control_exchange()] {
