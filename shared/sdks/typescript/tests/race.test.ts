@@ -93,7 +93,7 @@ test("a loser of a native race can be left, but does not excuse another branch",
   const leaving = (hasOther: boolean) =>
     define(async (_, release) => {
       await Promise.race([later(sleep("1h"), release), sleep("1m")]);
-      void later(hasOther ? sleep("2h") : waitForSignal("never"), release);
+      void later(hasOther ? sleep("2h") : waitForSignal("never"), release).catch(ignore);
     }).job;
   expect((await runTask(leaving(false))).status).toBe("completed");
   await expect(runTask(leaving(true))).rejects.toThrow("without awaiting sleep-3");

@@ -62,6 +62,7 @@ export class CallPromise<T = unknown> extends Promise<T> {
     });
   }
 
+  /** @internal */
   static create(link: Link): PromiseWithResolvers<unknown> {
     const resolvers = CallPromise.withResolvers<unknown>();
     (resolvers.promise as CallPromise).#link = link;

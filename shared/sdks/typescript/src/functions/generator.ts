@@ -19,6 +19,7 @@ export class Generator {
     this.block = this.block.subarray(0, 0);
   }
 
+  /** @internal */
   bytes(size: number): Buffer {
     const bytes = Buffer.alloc(size);
     for (let filled = 0; filled < bytes.length;) {

@@ -6,7 +6,7 @@ import { App, runStep, timeout, waitForSignal } from "standfast";
 const app = new App({ name: process.env.APP });
 const pay = app.step("pay", (order) => order, { approval: true, effect: "irreversible" });
 const double = app.step("double", (n) => 2 * n);
-const child = app.task("child", (n) => double(n));
+const child = app.task("child", ({ n }) => double(n));
 const after = (ms) => new Promise((resolve) => setTimeout(resolve, ms, "late"));
 
 app.task("order", async () => {
@@ -18,7 +18,7 @@ app.task("order", async () => {
     await timeout(1, () => waitForSignal("never")).catch((error) => error.name),
   ];
   const paid = await pay(order);
-  return [waits, await child(2), await waitForSignal("go"), String(paid) === String(order)];
+  return [waits, await child({ n: 2 }), await waitForSignal("go"), String(paid) === String(order)];
 });
 
 app.task("closure", () => runStep("own", () => "ran"));

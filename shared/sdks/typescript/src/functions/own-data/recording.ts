@@ -186,7 +186,8 @@ export class Recording {
     const { data } = execution;
     const isOwn = (it: unknown) => !isObject(it) || (!isUnrecorded(it) && claim(it, data.run));
     // The same code lacks a name only if that has turned out to be shared.
-    const mayLack = isSameCode && reach.hasMetShared;
+    const mayLack = isSameCode && reach.hasMetShared && execution.runtime >= SINCE.ownData;
+    if (execution.runtime < SINCE.ownData) refuseOldVariables(patch, reach);
     const reached = (patch.edits ?? []).filter(
       ({ at }) => !mayLack || reach.roots.has(at[0] as string),
     );
@@ -234,6 +235,14 @@ export class Recording {
         `${RETURN_ADVICE}, or wrap the object in unrecorded() if its changes may be lost`,
     );
   }
+}
+
+/** Earlier versions stored an assigned variable as an object with the field `value`. */
+function refuseOldVariables({ edits = [] }: Patch, { variables }: Reach): void {
+  const found = edits.find(
+    ({ at, set }) => set?.[0]?.[0] === "value" && variables.some(({ name }) => name === at.join()),
+  );
+  if (found) throw new Unrecordable(`needs an assignment to the variable \`${found.at[0]}\``);
 }
 
 function assignsTo(label: string, name: string): string {

@@ -36,7 +36,7 @@ export class Watch {
   /** By variable, its last known value, and those to which its code has assigned. */
   readonly values = new Map<Variable, unknown>();
   readonly reassigned = new Set<Variable>();
-  /** Resolves when its outcome has been reported. */
+  /** @internal Resolves when its outcome has been reported. */
   readonly report = Promise.withResolvers<void>();
   isReported = false;
   /** Whether the task's own code has let it run to its end, during a turn. */
