@@ -65,8 +65,8 @@ Long types are shortened with `…`; your editor shows them in full.""",
             TaskContext TaskOptions TaskDefinitionOptions TaskStartOptions StepOptions
             StepDefinitionOptions""",
         "Inside a task": """sleep sleepUntil waitForSignal requestInput WaitOptions callback
-            Callback runStep publish setLabels propose Feedback checkpoint now random uuid patched
-            scope continueAsNew inTask isReplaying directly""",
+            Callback runStep unrecorded race timeout Branch publish setLabels propose Feedback
+            checkpoint now random uuid patched scope continueAsNew inTask isReplaying directly""",
         "Inside a step": "currentAttempt Attempt Effect",
         "Values": "ValueOptions registerCodec CodecOptions Schema Decoded Sensitive",
         "Results and control": "TaskHandle StartingTask StartedTask",
