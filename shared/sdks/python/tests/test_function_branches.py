@@ -69,6 +69,20 @@ async def lost_behind_a_shield() -> None:
         await asyncio.wait_for(asyncio.shield(mail_later()), 1)
 
 
+async def lost_as_a_gather() -> None:
+    def loser() -> Any:
+        return asyncio.gather(mail_later(), asyncio.gather(mail_later()))
+
+    await asyncio.wait([loser(), asyncio.ensure_future(sf.now())], return_when="FIRST_COMPLETED")
+    await next(iter(asyncio.as_completed([loser(), sf.now()])))
+    with contextlib.suppress(KeyError):
+        await asyncio.gather(loser(), fail())
+
+
+async def unawaited_gather() -> None:
+    asyncio.gather(asyncio.gather(mail_later()))
+
+
 async def listeners() -> None:
     inbox = asyncio.Queue[Any]()
 
@@ -95,6 +109,7 @@ class Branches(unittest.TestCase):
             "sleep-2": mail_later,
             "sleep-": nested,
             "sleep": after_a_timeout,
+            "waiting for sleep": unawaited_gather,
             "input-1": lambda: sf.request_input("Well?"),
             "the branch `sleep`": lambda: asyncio.sleep(3600),
         }
@@ -129,6 +144,6 @@ class Branches(unittest.TestCase):
 
     def test_a_withdrawn_branch_and_a_listener_can_be_left(self) -> None:
         races = (lost_in_wait, lost_in_as_completed, lost_in_gather, lost_behind_a_shield)
-        for body in (cancelled, with_a_cancelled_parent, listeners, *races):
+        for body in (cancelled, with_a_cancelled_parent, listeners, lost_as_a_gather, *races):
             with self.subTest(body.__name__):
                 self.assertEqual(crash_test(sf.App().task(body)).steps, [])

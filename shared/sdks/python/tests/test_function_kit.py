@@ -186,7 +186,7 @@ class Kit(unittest.TestCase):
             found: list[Any] = [sync.wait_for_signal("go"), sync.request_input("Which?")]
             for _ in range(4):
                 try:
-                    found.append(pay(Decimal(5)) + 1)
+                    found.append(str(pay(Decimal(5)) + 1))
                 except sf.Rejected as error:
                     found.append(error.note)
                 except sf.Expired:
@@ -237,7 +237,7 @@ class Kit(unittest.TestCase):
             if total < 6:
                 await sf.continue_as_new(total)
             await child.start_async(total)
-            return [await sf.uuid(), await sf.random()]
+            return [str(await sf.uuid()), await sf.random()]
 
         run = crash_test(task(flow))
         self.assertEqual((run.started, run.elapsed.seconds), ([(child.name, {"n": 6})], 4))
@@ -316,7 +316,7 @@ class Kit(unittest.TestCase):
             found = []
             for call in (partial(pay.aio, Decimal(1)), partial(double, 1), partial(wait, "go")):
                 with contextlib.suppress(asyncio.TimeoutError):
-                    found.append(await asyncio.wait_for(call(), 600))
+                    found.append(str(await asyncio.wait_for(call(), 600)))
             return found
 
         def run(delay: str, signal: str) -> tuple[Any, int, int]:
@@ -329,7 +329,7 @@ class Kit(unittest.TestCase):
             return run.output, len(run.effects), run.elapsed // timedelta(minutes=1)
 
         wait = sf.wait_for_signal
-        self.assertEqual(run("9m", "80m"), (["1", 7, "sent"], 1, 80))
+        self.assertEqual(run("9m", "80m"), (["1", "7", "sent"], 1, 80))
         with self.assertWarnsRegex(UnusedScript, "'go' in `signals`"):
             self.assertEqual(run("11m", "1d"), ([], 0, 90))
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._worker.state import current
 from .clock import task_clock
-from .tasks import FunctionTask, current_branch
+from .tasks import FunctionTask, Gather, current_branch
 from .waits import Wait, are_own
 
 if TYPE_CHECKING:
@@ -120,9 +120,11 @@ def _track_gathering(kind: Any) -> None:
 
     def tracking(self: Any, children: Any, **options: Any) -> None:
         initialize(self, children, **options)
-        for child in children if _owner() else ():
-            if isinstance(child, FunctionTask):
-                child.gathered_by(self)
+        if _owner():
+            self.__class__ = Gather
+            for child in children:
+                if isinstance(child, (FunctionTask, Gather)):
+                    child.gathered_by(self)
 
     kind.__init__ = tracking
 

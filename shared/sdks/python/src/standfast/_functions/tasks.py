@@ -8,7 +8,7 @@ import contextvars
 import functools
 import sys
 import weakref
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from types import BuiltinMethodType
 from typing import TYPE_CHECKING, Any, Protocol
@@ -42,6 +42,37 @@ class Receipt(Protocol):
 
 class OwnFuture(asyncio.Future[Any]):
     """A future that the function's runtime resolves."""
+
+
+class Gather(vars(asyncio.tasks)["_GatheringFuture"]):  # type: ignore[misc]
+    """The future of a `gather` in a function. If it loses a race, so do its children."""
+
+    has_lost_race = False
+    _gathers: tuple[weakref.ref[Gather], ...] = ()
+
+    def gathered_by(self, future: Gather) -> None:
+        self._gathers += (weakref.ref(future),)
+
+    def add_done_callback(self, fn: Any, /, **options: Any) -> None:
+        self.has_lost_race |= getattr(fn, "__qualname__", "").startswith(_AS_COMPLETED)
+        super().add_done_callback(fn, **options)
+
+    def remove_done_callback(self, fn: Any, /) -> Any:
+        self.has_lost_race = True
+        return super().remove_done_callback(fn)
+
+    def set_exception(self, error: Any, /) -> None:
+        super().set_exception(error)
+        if isinstance(error, asyncio.CancelledError):
+            self.exception()  # Otherwise asyncio logs it whenever a loser's code is discarded.
+
+
+def _are_left(gathers: Sequence[weakref.ref[Gather]]) -> bool:
+    """Whether there are some, and nothing waits for the rest of their children."""
+    outers = filter(None, (it() for it in gathers))
+    return bool(gathers) and all(
+        it.done() or it.has_lost_race or _are_left(it._gathers) for it in outers
+    )
 
 
 class FunctionTask(asyncio.Task[Any]):
@@ -146,7 +177,7 @@ class FunctionTask(asyncio.Task[Any]):
             return super().cancelled()
         if self._cancellations or self.has_lost_race or self._queues:
             return True
-        return bool(self._gathers) and not self._is_gathered()
+        return _are_left(self._gathers)
 
     def _is_gathered(self) -> bool:
         return any((outer := it()) and not outer.done() for it in self._gathers)
