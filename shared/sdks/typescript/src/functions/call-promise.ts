@@ -62,8 +62,11 @@ export class CallPromise<T = unknown> extends Promise<T> {
     });
   }
 
-  /** @internal */
-  static create(link: Link): PromiseWithResolvers<unknown> {
+  static create(link: Link): {
+    promise: Promise<unknown>;
+    resolve(value: unknown): void;
+    reject(error: unknown): void;
+  } {
     const resolvers = CallPromise.withResolvers<unknown>();
     (resolvers.promise as CallPromise).#link = link;
     return resolvers;

@@ -19,8 +19,12 @@ export class Generator {
     this.block = this.block.subarray(0, 0);
   }
 
-  /** @internal */
-  bytes(size: number): Buffer {
+  /** Returns a `Buffer`, whose type the package's declarations cannot name. */
+  bytes(size: number): Uint8Array {
+    return this.draw(size);
+  }
+
+  private draw(size: number): Buffer {
     const bytes = Buffer.alloc(size);
     for (let filled = 0; filled < bytes.length;) {
       if (this.block.length === 0) {
@@ -35,21 +39,21 @@ export class Generator {
 
   /** Returns a number in [0, 1) with 53 random bits. */
   fraction(): number {
-    return Number(this.bytes(8).readBigUInt64BE() >> 11n) / 2 ** 53;
+    return Number(this.draw(8).readBigUInt64BE() >> 11n) / 2 ** 53;
   }
 
   /** Draws again if a value would favour the low end of the range. */
   below(range: number): number {
     const limit = 256 ** INTEGER_BYTES - (256 ** INTEGER_BYTES % range);
     for (;;) {
-      const value = this.bytes(INTEGER_BYTES).readUIntBE(0, INTEGER_BYTES);
+      const value = this.draw(INTEGER_BYTES).readUIntBE(0, INTEGER_BYTES);
       if (value < limit) return value % range;
     }
   }
 
   /** Version 7 starts with a time. */
   uuid(version: 4 | 7, time?: number): string {
-    const bytes = this.bytes(16);
+    const bytes = this.draw(16);
     if (time !== undefined) bytes.writeUIntBE(time, 0, 6);
     bytes[6] = (version << 4) | (bytes.readUInt8(6) & 0x0f);
     bytes[8] = 0x80 | (bytes.readUInt8(8) & 0x3f);

@@ -36,8 +36,8 @@ export class Watch {
   /** By variable, its last known value, and those to which its code has assigned. */
   readonly values = new Map<Variable, unknown>();
   readonly reassigned = new Set<Variable>();
-  /** @internal Resolves when its outcome has been reported. */
-  readonly report = Promise.withResolvers<void>();
+  /** Resolves when its outcome has been reported. */
+  readonly report: { promise: Promise<void>; resolve(): void } = Promise.withResolvers<void>();
   isReported = false;
   /** Whether the task's own code has let it run to its end, during a turn. */
   hasEndedInTurn = false;

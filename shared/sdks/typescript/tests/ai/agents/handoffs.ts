@@ -86,7 +86,7 @@ export const handoffs: Cases = {
         move: { inputSchema, execute },
       };
       await generateText({ ...settings(env, { tools }), prepareStep: () => state.role, prompt });
-      return [state.total, state.role === ROLES.repairs];
+      return state;
     },
   },
   "a tool assigns to a variable": {
@@ -103,6 +103,11 @@ export const handoffs: Cases = {
   "a tool returns an agent": {
     script: calling(["work", { n: 1 }]),
     refused: /the result of the tool work cannot be restored/,
-    build: (env) => async () => (await run(env, () => new ToolLoopAgent(settings(env)))).text,
+    build: (env) => async () => {
+      const execute = () => new ToolLoopAgent(settings(env));
+      const toModelOutput = () => ({ type: "text", value: "moved" });
+      const tools = { work: { inputSchema, execute, toModelOutput } };
+      return (await generateText({ ...settings(env, { tools }), prompt })).text;
+    },
   },
 };
