@@ -119,7 +119,7 @@ async def module_context(url: str, prompt: str) -> Any:
 CASES: list[Case] = [readings, deadlines, pydantic_draws, openai_draws, graph_draws, module_context]
 
 
-def task_of(app: App, case: Case, url: str) -> Task[[str], None]:
+def task_of(app: App, case: Case, url: str) -> Task[[str], Any]:
     @app.step
     def note(seen: Any) -> None: ...
 

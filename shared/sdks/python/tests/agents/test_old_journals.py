@@ -33,4 +33,4 @@ def test_what_an_old_task_draws_after_the_upgrade_is_repeated_too(world: World, 
     ):
         journal: Any = run_task(task, {"prompt": prompt}).journal
     del journal["seed"], journal["started_at_ms"]
-    replay(task, {**journal, "runtime": 4})
+    replay(task, journal | {"runtime": 4})

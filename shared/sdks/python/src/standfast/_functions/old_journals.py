@@ -45,7 +45,8 @@ class OldClock(Clock):
 
     def __init__(self, now_ms: int, seed: str, entries: Iterable[Json], open: Json) -> None:
         records = {**{entry["step"]: entry for entry in entries}, **open}
-        super().__init__(next(iter(records.values()), {}).get("at_ms", now_ms), seed)
+        first: Json = next(iter(records.values()), {})
+        super().__init__(first.get("at_ms", now_ms), seed)
         #: By the entries seen, latest first: a time, and a count of readings 1 µs apart.
         self._runs: dict[int, list[list[int]]] = {}
         #: With the entries seen. A seed serves the draws up to its call, and the last one the rest.
