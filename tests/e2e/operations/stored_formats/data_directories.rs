@@ -244,6 +244,20 @@ async fn an_approved_function_continues_from_a_data_directory_in_format_26() {
     assert!(run(&["verify", task]).contains("the hash chain is intact"));
 }
 
+#[tokio::test]
+async fn a_function_keeps_its_clock_seed_and_large_values_in_a_data_directory_in_format_27() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _processes = serve_refunds(directory, "format-27").await;
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let page = binary::run_json(directory, &["list"], &[0]);
+    let task = page["tasks"][0]["id"].as_str().unwrap();
+    run(&["approve", task, "--yes"]);
+    let result: Value = serde_json::from_str(&run(&["result", task])).unwrap();
+    assert_eq!(result, json!([300_000, 270_000]));
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
+
 /// Starts a server on a copy of a sample, and the sample's worker.
 async fn serve_refunds(directory: &Path, format: &str) -> impl Sized {
     copy_folder(&sample(&format!("{format}/embedded")), &directory.join(".standfast"));
