@@ -121,7 +121,7 @@ def test_gzip_a_bom_and_added_fields_of_2_mb_are_accepted(site: Installation, na
     assert sorted(site.results(name, 4)) == ["added", "bom", "gzip", "large"]
 
 
-def test_an_oversized_event_is_rejected_with_its_limit(site: Installation, name: str) -> None:
+def test_an_event_may_be_as_large_as_an_input(site: Installation, name: str) -> None:
     site.trigger(name, function="echo")
     site.publish(name, {"value": "x" * 2**21}, message_id="large-input")
     site.publish(
@@ -129,10 +129,8 @@ def test_an_oversized_event_is_rejected_with_its_limit(site: Installation, name:
         gzip.compress(json.dumps({"value": 1, "scan": "x" * 2**24}).encode()),
         message_id="large-body",
     )
-    assert "a task's input can have" in site.rejection("large-input")
     assert str(2**24) in site.rejection("large-body")
-    assert site.started_by(name) == []
-    site.cli("dead", "drop", "large-input")
+    assert [len(it) for it in site.results(name)] == [2**21]
 
 
 @pytest.mark.parametrize("fields", [{"if": "event.data.x"}, {"queue": "standfast-test-missing"}])
