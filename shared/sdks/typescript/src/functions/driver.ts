@@ -232,7 +232,7 @@ export class Driver implements Runner {
     }
     if (this.isBehind || this.completions.size > 0) return this.sync({});
     stalledReplays.delete(this);
-    // A replay creates the task's own objects anew, and leaves those of the process as they are.
+    // A replay creates the task's own objects again, and leaves those of the process as they are.
     if (execution.data.hasUnstored && this.running.size === 0 && !ending) return this.restart();
     if (!ending) execution.data.dropUnstored();
     if (execution.ending !== ending) return undefined;

@@ -127,7 +127,7 @@ def task_clock() -> Clock | None:
 
 @contextlib.contextmanager
 def unrecorded() -> Iterator[None]:
-    """Gives a block in a function's code the real time and randomness. It must not await."""
+    """Runs a block of a function's code with real time and randomness. It must not await."""
     outer, _thread.is_unrecorded = _thread.is_unrecorded, True
     try:
         yield

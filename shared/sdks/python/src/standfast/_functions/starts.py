@@ -81,7 +81,7 @@ class Starts:
                 yield seen, keys[first : first + limit]
 
     def restore(self, stored: Iterable[tuple[Timer, Key]], seen: int, now_ms: int) -> None:
-        """Gives each timer that a replay has set its stored start, or else starts it now."""
+        """Restores the stored start of each replayed timer, or else starts it now."""
         for timer, key in stored:
             self.unstored.pop(timer, None)
             timer.move_start(key.time_ms)

@@ -2,7 +2,7 @@
 //
 // Calls run on the real objects, and see each other's changes. The task's own code sees a change
 // only once the result that stores it has arrived, because that is when a replay makes it. So the
-// other changes are taken back for each turn. Those of an attempt that stores nothing are dropped.
+// other changes are reverted for each turn. Those of an attempt that stores nothing are dropped.
 
 import { nextIteration } from "../../real-timers.js";
 import { misuse } from "../context.js";
