@@ -4,7 +4,7 @@ import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import { EventEmitter } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
-import { setImmediate as tick } from "node:timers/promises";
+import { setTimeout as delay, setImmediate as tick } from "node:timers/promises";
 import { expect, test, vi } from "vitest";
 import {
   currentAttempt,
@@ -176,6 +176,20 @@ test("code that continues after its suspension resumes the function", async () =
   expect(await rig.result(task)).toBe(7);
 });
 
+test("a function that was evicted during I/O still suspends for its approvals", async () => {
+  const [app, io] = [rig.app(), gate()];
+  const pay = app.step("pay_late", (cents: number) => cents, { approval: true });
+  const job = app.task("evicted", () => Promise.all([pay(1), io.opened.then(() => pay(2))]));
+  const task = await job.start();
+  rig.serve(app, UNCACHED);
+  await rig.suspended(task.id, "pay_late-1");
+  await delay(100); // The replay waits twice as long before it suspends.
+  io.open();
+  await rig.suspended(task.id, "pay_late-2");
+  for (const step of ["pay_late-1", "pay_late-2"]) await rig.answer(task.id, step, "approve");
+  expect(await rig.result(task)).toEqual([1, 2]);
+});
+
 test.each([1000, 0])("tasks share a limiter across retries (cache: %i)", async (functions) => {
   const app = rig.app();
   const limit = semaphore(2);
@@ -199,6 +213,35 @@ test.each([1000, 0])("tasks share a limiter across retries (cache: %i)", async (
   expect(results).toEqual(range(4).map((n) => range(3).map((index) => `${n}.${index}`)));
   expect(ran).toHaveLength(12);
 });
+
+test.each(["its own first run", "a running task"])(
+  "a replay waits for a permit that %s holds",
+  async (holder) => {
+    const [app, held, replayed] = [rig.app(), gate(), gate()];
+    let [limit, runs] = [semaphore(2), 0];
+    const job = app.task(`pair${holder.length}`, () => {
+      if (++runs === 2) replayed.open();
+      return Promise.all([limit(() => waitForSignal("go")), limit(() => runStep("one", () => 1))]);
+    });
+    // It outlasts the time after which a missing call is otherwise reported.
+    const slow = app.step("slow", async () => {
+      held.open();
+      await replayed.opened;
+      await delay(1500);
+    });
+    const other = app.task(`other${holder.length}`, () => limit(() => slow()));
+    const task = await job.start();
+    rig.serve(app, UNCACHED);
+    await rig.suspended(task.id, "signal.go-1");
+    if (holder === "a running task") {
+      limit = semaphore(2); // As in a new process.
+      await other.start();
+      await held.opened;
+    }
+    await task.signal("go", 2);
+    expect(await rig.result(task)).toEqual([2, 1]);
+  },
+);
 
 test("a shared queue runs bound callbacks in their own tasks", async () => {
   const [app, limit, queued] = [rig.app(), queue(), gate()];

@@ -29,7 +29,7 @@ import {
 } from "./protocol.js";
 import { lags, Suspension } from "./suspension.js";
 import { Timers } from "./timers.js";
-import { relieve, sharing } from "./unwinding.js";
+import { possibleHolders, releaseIdle, relieve, sharing, unwind } from "./unwinding.js";
 
 /** The calls that a function can always run at once. Further ones need its worker's spare slots. */
 const OWN_SLOTS = 16;
@@ -112,6 +112,8 @@ export class Driver implements Runner {
   /** The furthest position that the code has reached, and when. */
   private progress = { position: 0, at: performance.now() };
   private relievedAt = 0;
+  /** While a replay lacks its next call, the code that may hold a permit for that call. */
+  private holders: Set<Execution> | undefined;
   /** Whether the code has run outside a turn, and may have microtasks left. */
   private isActive = false;
   private wake: (() => void) | undefined;
@@ -338,7 +340,9 @@ export class Driver implements Runner {
     this.pollMs = POLL_MS_MIN;
     this.refusedSuspensions = 0;
     const { position } = execution;
-    if (position > this.progress.position) this.progress = { position, at: performance.now() };
+    if (position <= this.progress.position) return undefined;
+    this.progress = { position, at: performance.now() };
+    this.holders = undefined;
     return undefined;
   }
 
@@ -347,13 +351,23 @@ export class Driver implements Runner {
     const { execution, waitedMs } = this;
     const { timers, ending } = execution;
     if (!ending && timers.fireDue()) return undefined;
-    const patienceMs = this.isUnordered ? UNORDERED_MS_MAX : STALL_MS;
-    const isWorking = execution.awaitsCallback || timers.isDueSoon;
-    if (ending || waitedMs > (isWorking ? UNORDERED_MS_MAX : patienceMs)) {
-      return this.reportMismatch(id);
-    }
+    if (ending || waitedMs > UNORDERED_MS_MAX) return this.reportMismatch(id);
+    const isWorking = this.isUnordered || execution.awaitsCallback || timers.isDueSoon;
+    if (!isWorking && waitedMs > STALL_MS && !this.mayAwaitPermit()) return this.reportMismatch(id);
     if (execution.hasPendingCalls) stalledReplays.add(this);
     return this.stall();
+  }
+
+  /**
+   * Code that has made only recorded calls may lack a permit for the next, although the first run
+   * had enough. That is ruled out once all who could hold one have ended or been unwound.
+   */
+  private mayAwaitPermit(): boolean {
+    if (this.execution.calls.all.some((call) => !call.isRecorded)) return false;
+    this.holders ??= possibleHolders(this.execution);
+    if (this.holders.size === 0) return false;
+    releaseIdle(this.holders);
+    return true;
   }
 
   /** Waits for a promise of the code, and frees the permit that it may be waiting for. */
@@ -365,10 +379,11 @@ export class Driver implements Runner {
       relieve(execution, waitedMs > BUSY_MS_MAX / 2);
       // Replays that each need several permits at once can hold one another up for ever.
       const [oldest] = stalledReplays;
-      const isRival = oldest?.definition === this.definition || sharing.has(this.definition);
+      const isRival =
+        oldest?.definition === this.definition || sharing.has(this.definition) || this.holders;
       if (stalledReplays.has(this) && oldest !== this && isRival && this.running.size === 0) {
         execution.discard();
-        execution.unwind();
+        unwind(execution);
         return this.restart();
       }
     }
@@ -480,7 +495,8 @@ export class Driver implements Runner {
     }
     for (const call of start) if (call.spec.body) offered.add(call);
     const messages = [...timers.outbox.splice(0), ...sent.map((it) => it.message())];
-    this.progress.at = performance.now();
+    // Offering a waiting call again is no progress, and must not postpone the suspension.
+    if (calls.length > 0) this.progress.at = performance.now();
     return this.sync({ calls: messages, start: start.map(({ id }) => id) });
   }
 

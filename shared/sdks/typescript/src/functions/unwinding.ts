@@ -39,7 +39,21 @@ export function relieve({ definition }: Execution, isUrgent: boolean): void {
   for (const other of [...discarded.keys()]) if (mayHold(other)) unwind(other);
 }
 
-function unwind(execution: Execution): void {
+/** Returns the other code in this process that can be holding a permit. */
+export function possibleHolders(execution: Execution): Set<Execution> {
+  return new Set([...executions, ...discarded.keys()].filter((it) => it !== execution));
+}
+
+/** Unwinds and removes the holders that are no longer running. */
+export function releaseIdle(holders: Set<Execution>): void {
+  for (const other of holders) {
+    if (other.isSuspended) other.discard();
+    if (discarded.has(other)) unwind(other);
+    if (other.isDiscarded) holders.delete(other);
+  }
+}
+
+export function unwind(execution: Execution): void {
   forget(execution);
   execution.unwind();
 }
