@@ -203,7 +203,7 @@ class KitTest(unittest.TestCase):
         replay(chat, run.journal)
 
     def test_a_stopped_turn_keeps_its_changes(self) -> None:
-        run = run_task(self.define(), {"message": "b"}, state=["a"], cancel="1s")
+        run = run_task(self.define(), {"message": "b"}, state=["a"], cancel="30s")
         self.assertEqual((run.status, run.state), ("cancelled", ["a", "b"]))
 
     def test_mistakes_are_reported(self) -> None:

@@ -26,7 +26,7 @@ from standfast.testing import After, crash_test, replay, run_task
 from world import World
 
 REFUND: Any = [("refund", {})]
-LATE: Any = {"refund": After("2s", True)}
+LATE: Any = {"refund": After("2h", True)}
 
 
 async def refund() -> str:
@@ -217,7 +217,7 @@ def test_a_session_gets_steering_messages_in_order(world: World, framework: Fram
         await framework.run(None, message, session=session)
 
     chat = framework.chat(turn)
-    run_task(chat, {"message": "Hello"}, messages=[early, After("1s", late)], approvals=LATE)
+    run_task(chat, {"message": "Hello"}, messages=[early, After("1h", late)], approvals=LATE)
     assert framework.next_turn_sees(chat, []) == ["Hello", early, "call", "refunded", late, "Done"]
     session.close()
 
@@ -242,7 +242,7 @@ def test_a_message_passes_a_sub_agent_and_a_handoff(world: World, framework: Fra
     handoff = agents.handoff(openai_agent(world, name="billing"), input_filter=remove_all_tools)
     helper = as_tool(openai_agent(world), "helper", "Helps")
     chat = framework.chat(agent=openai_agent(world, helper, handoffs=[handoff]))
-    run = run_task(chat, {"message": prompt}, messages=[After("1s", late)], approvals=LATE)
+    run = run_task(chat, {"message": prompt}, messages=[After("1h", late)], approvals=LATE)
     assert (run.output, seen(world, late)) == ("Done", [prompt, late])
     assert framework.next_turn_sees(chat, run.state) == [prompt, "call", "Inner", late, "Done"]
 
@@ -266,10 +266,10 @@ def test_a_pydantic_sub_agent_leaves_messages_to_its_caller(world: World) -> Non
         profile.history += result.new_messages()
 
     prompt = world.model.script([("helper", {})])
-    run = crash_test(chat, {"message": prompt}, messages=[After("1s", late)], approvals=LATE)
+    run = crash_test(chat, {"message": prompt}, messages=[After("1h", late)], approvals=LATE)
     assert seen(world, late) == [prompt, "call", "Inner", late]
     assert late in repr(run.state.history)
-    assert prompt in repr(run_task(chat, {"message": prompt}, cancel="1s").state.history)
+    assert prompt in repr(run_task(chat, {"message": prompt}, cancel="1h").state.history)
 
 
 @pytest.mark.filterwarnings("error::UserWarning")  # The generic codec makes Pydantic AI warn.
