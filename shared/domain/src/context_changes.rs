@@ -1,9 +1,19 @@
-//! An agent tool's changes to its run's context, which an SDK stores inside the tool's output.
+//! A call's changes to its task's own data, which an SDK stores inside the call's output.
 
 use serde_json::{Value, json};
 
 /// The field in which each SDK annotates a value.
 const MARKERS: [&str; 2] = ["$python", "$typescript"];
+
+/// Returns true if an output has changes.
+pub(crate) fn are_in(output: &Value) -> bool {
+    MARKERS.iter().any(|marker| !output[marker]["changes"].is_null())
+}
+
+/// Returns true if a field of the object named `parent` holds changes.
+pub(crate) fn is_field(parent: &str, field: &str) -> bool {
+    field == "changes" && MARKERS.contains(&parent)
+}
 
 /// Copies the changes to a corrected output that has none, because the tool does not run again.
 pub fn carry_over(recorded: &Value, mut corrected: Value) -> Value {

@@ -12,6 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 
 pub use self::errors::HiddenErrors;
+use crate::context_changes;
 use crate::ids::TaskId;
 
 /// Replaces a sensitive value.
@@ -81,14 +82,18 @@ pub struct Masker {
     texts: BTreeMap<[u8; TEXT_BYTES_MIN], BTreeSet<(String, usize)>>,
     /// The values that are too short for `texts`, by the names of their fields.
     short: BTreeMap<String, BTreeSet<String>>,
+    /// Whether a sensitive call has changed its task's data. Changes are masked whole, because
+    /// their format does not keep a value under its field's name.
+    hides_changes: bool,
 }
 
 impl Masker {
     pub fn is_empty(&self) -> bool {
-        self.texts.is_empty() && self.short.is_empty()
+        self.texts.is_empty() && self.short.is_empty() && !self.hides_changes
     }
 
     pub fn extend(&mut self, other: &Self) {
+        self.hides_changes |= other.hides_changes;
         for (start, texts) in &other.texts {
             self.texts.entry(*start).or_default().extend(texts.iter().cloned());
         }
@@ -132,6 +137,11 @@ impl Masker {
             }
             _ => self.add_short(name, value),
         }
+    }
+
+    /// Adds the changes to its task's data that a sensitive call has stored in its output.
+    pub fn add_changes(&mut self, output: &Value) {
+        self.hides_changes |= context_changes::are_in(output);
     }
 
     /// Adds the fields with one of these names, at any depth.
@@ -185,6 +195,9 @@ impl Masker {
             }
             Value::Object(fields) => {
                 for (index, (mut key, mut it)) in std::mem::take(fields).into_iter().enumerate() {
+                    if self.hides_changes && context_changes::is_field(name, &key) {
+                        (it, has_changed) = (MASK.into(), true);
+                    }
                     has_changed |=
                         self.mask_value(if key == "$value" { name } else { &key }, &mut it);
                     if (!is_field_name(&key) || self.is_known(&key)) && self.mask_text(&mut key) {
@@ -355,6 +368,21 @@ mod tests {
             masker.add("input", &value);
             masker.mask_value("output", &mut shown);
             assert_eq!(shown, expected);
+        }
+    }
+
+    #[test]
+    fn the_changes_of_a_sensitive_call_are_masked_whole() {
+        for marker in ["$python", "$typescript"] {
+            let with =
+                |changes| json!({ marker: { "changes": changes }, "$value": { "changes": 1 } });
+            let mut output = with(json!({ "edits": [{ "attribute": "token", "to": "secret" }] }));
+            let mut masker = Masker::default();
+            masker.add_changes(&json!({ "changes": 1 }));
+            assert!(masker.is_empty());
+            masker.add_changes(&output);
+            assert!(masker.mask_value("output", &mut output));
+            assert_eq!(output, with(json!(MASK)));
         }
     }
 

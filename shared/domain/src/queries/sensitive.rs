@@ -161,6 +161,7 @@ fn sensitive_values(view: &View, declared: &DeclaredNames) -> Result<Masker, Dec
         for key in keys {
             let is_result = matches!(key, Key::Output(..) | Key::Receipt(..));
             if let Some(value) = stored_value(view, &key)? {
+                masker.add_changes(value);
                 for value in user_values(step, value) {
                     add(&mut masker, names, if is_result { RESULT } else { ARGUMENTS }, value);
                 }

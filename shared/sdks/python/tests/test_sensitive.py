@@ -10,7 +10,7 @@ from pydantic import BaseModel, Field
 
 from function_harness import FunctionTest
 from harness import PATIENCE_SECONDS, PROGRAM
-from standfast import ApiError, Permanent, continue_as_new, current_attempt
+from standfast import ApiError, Permanent, continue_as_new, current_attempt, run_step, sleep
 from standfast.testing import ReplayMismatch, replay, run_task
 
 SECRET = "4242-9999-1234"
@@ -44,6 +44,20 @@ class SensitiveTest(FunctionTest):
         step = self.app.step(sensitive="tax_id")(typed)
         changed = step.options(sensitive=["number"]).options(sensitive=False)
         self.assertEqual(changed._fields["sensitive"], ["number", "taxId", "tax_id"])
+
+    def test_a_change_to_the_tasks_data_is_masked(self) -> None:
+        @self.app.task(sensitive=["token"])
+        async def log_in() -> int:
+            session: dict[str, str] = {}
+            await run_step("log_in", lambda: session.update(token=SECRET))
+            await sleep(0.01)
+            return len(session["token"])
+
+        self.serve(cache_size=0)
+        self.assertEqual(self.finish(handle := log_in.start()), len(SECRET))
+        shown = str(self.client.step(handle.id, "log_in-1"))
+        self.assertNotIn(SECRET, shown)
+        self.assertIn("[masked]", shown)
 
     def test_failures_are_masked(self) -> None:
         @self.app.step(sensitive=["number"])

@@ -12,6 +12,7 @@ import {
   continueAsNew,
   Permanent,
   requestInput,
+  runStep,
   type StepOptions,
   waitForSignal,
 } from "../src/index.js";
@@ -38,6 +39,19 @@ function printed(): () => string {
   onTestFinished(() => void vi.restoreAllMocks());
   return () => spies.flatMap((it) => it.mock.calls.map((args) => format(...args))).join("\n");
 }
+
+test("a change to the task's data is masked", async () => {
+  const app = rig.app();
+  const logIn = async () => {
+    const session = { token: "" };
+    await runStep("log-in", () => void Object.assign(session, { token: CARD }));
+    return session.token.length;
+  };
+  const task = await app.task("log-in", logIn, { sensitive: ["token"] as string[] }).start();
+  rig.serve(app);
+  expect(await rig.result(task)).toBe(CARD.length);
+  expect(await shown(task.id)).toContain("changes: '[masked]'");
+});
 
 test("a name that would mask nothing is an error", () => {
   type Order = { items: { card?: string }[]; at: Date; parent?: Order };
