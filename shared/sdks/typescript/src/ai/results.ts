@@ -11,6 +11,7 @@ import {
   type Node,
   Unrecordable,
 } from "../functions/own-data/graph.js";
+import { type Path as DataPath, describePath } from "../functions/own-data/inventory.js";
 import { applyEdit, kindOf } from "../functions/own-data/kinds.js";
 import { isData } from "../functions/own-data/ownership.js";
 import type { Patch } from "../functions/own-data/patch.js";
@@ -26,8 +27,8 @@ type Path = (string | number)[];
 export interface Annotations {
   /** The values whose JSON form is at each path. */
   exact?: [Path, Item, Node[]][] | undefined;
-  /** From earlier versions: references to objects that are not data, such as agents. */
-  live?: unknown[] | undefined;
+  /** From earlier versions: the same for objects such as agents, with the JSON's fingerprint. */
+  live?: [Path, DataPath, string][] | undefined;
   changes?: Patch | undefined;
   /** The values that a generator has yielded before its last one, in their stored form. */
   preliminary?: unknown[] | undefined;
@@ -64,8 +65,12 @@ export function annotationsOf(stored: unknown): Annotations {
   return isAnnotated(stored) ? stored.$typescript : {};
 }
 
-/** Throws `Unrecordable` if the code lacks one of its classes. */
-export function readResult(stored: unknown, classes: Classes): unknown {
+/** Throws `Unrecordable` if the code lacks one of its classes or objects. */
+export function readResult(
+  stored: unknown,
+  classes: Classes,
+  resolve?: (path: DataPath) => unknown,
+): unknown {
   if (!isAnnotated(stored)) return stored;
   const root = { result: structuredClone(stored.$value) };
   const replace = (path: Path, value: unknown, expected: string) => {
@@ -76,8 +81,11 @@ export function readResult(stored: unknown, classes: Classes): unknown {
     const isCurrent = expected === fingerprint("", ownField(holder, key) ?? null);
     if (isCurrent) applyEdit(holder as object, { drop: [], set: [[key, value]] });
   };
-  if (annotationsOf(stored).live?.length)
-    throw new Unrecordable("refers to an object that is not data");
+  for (const [path, reference, expected] of annotationsOf(stored).live ?? []) {
+    const value = resolve?.(reference);
+    if (!value) throw new Unrecordable(`refers to ${describePath(reference)}, which is missing`);
+    replace(path, value, expected);
+  }
   for (const [path, item, nodes] of annotationsOf(stored).exact ?? []) {
     const value = new GraphReader(nodes, classes).item(item);
     replace(path, value, fingerprint("", leafJson(value) ?? null));

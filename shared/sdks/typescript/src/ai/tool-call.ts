@@ -7,11 +7,14 @@ import { misuse, misuses } from "../functions/context.js";
 import type { Execution } from "../functions/execution.js";
 import type { Classes } from "../functions/own-data/classes.js";
 import { Unrecordable } from "../functions/own-data/graph.js";
+import type { Path } from "../functions/own-data/inventory.js";
+import { OldNames } from "../functions/own-data/old-journals.js";
 import type { Patch } from "../functions/own-data/patch.js";
 import { Recording } from "../functions/own-data/recording.js";
 import type { JournalEntry } from "../functions/protocol.js";
 import { WRITER_MARK } from "../functions/recorded.js";
 import { STOPPED } from "../functions/result.js";
+import { SINCE } from "../functions/versions.js";
 import type { Attempt } from "../worker/attempt.js";
 import { markNotSent } from "../worker/outcome.js";
 import { CoveredContext } from "./covered-context.js";
@@ -60,9 +63,12 @@ export class ToolCall {
     const { name, tool, classes, isLocal } = definition;
     const own = isLocal && !outlivesTask(tool) && { closure: tool.execute, self: tool };
     const subject = { label: `the tool ${name}`, context: this.context, ...own };
-    this.classes = classes;
+    const origins = [tool.execute, tool.toModelOutput, execution.definition.contract?.body];
+    const oldNames =
+      execution.runtime < SINCE.ownData ? new OldNames([...origins, this.context]) : undefined;
+    this.classes = oldNames ? classes.with(oldNames) : classes;
     const kind = isGuarded ? "guarded tool" : "tool";
-    this.recording = new Recording(execution, subject, { classes, kind });
+    this.recording = new Recording(execution, subject, { classes: this.classes, oldNames, kind });
   }
 
   private get context(): unknown {
@@ -131,9 +137,10 @@ export class ToolCall {
     const { changes, preliminary = [] } = annotationsOf(stored);
     if (!changes && entry.hint?.startsWith(WRITER_MARK)) this.refuseSupplied(entry.step);
     if (!recording.apply(entry, changes)) return STOPPED;
+    const resolve = (path: Path) => recording.pathReader()(path).at(-1);
     try {
-      this.preliminary = preliminary.map((it) => readResult(it, classes));
-      return readResult(stored, classes);
+      this.preliminary = preliminary.map((it) => readResult(it, classes, resolve));
+      return readResult(stored, classes, resolve);
     } catch (error) {
       if (!(error instanceof Unrecordable)) throw error;
       execution.reportMismatch(entry.step, new Error(`its result ${error.message}`));

@@ -22,6 +22,7 @@ import type { Class } from "../functions/own-data/classes.js";
 import { canInspect } from "../functions/own-data/inspector.js";
 import { unrecorded } from "../functions/own-data/ownership.js";
 import { wrappedTools } from "../functions/own-data/reach.js";
+import { prepareTool } from "../functions/own-data/recording.js";
 import type { Covers } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { FREE } from "../models/budget.js";
@@ -167,6 +168,9 @@ export class ToolStep {
     };
     wrappedTools.set(execute, { closure: tool.execute, self: tool });
     noteWrapped(tool);
+    const { execution } = activeTask() ?? {};
+    const subject = { label: `the tool ${key}`, closure: tool.execute, self: tool };
+    if (execution && !outlivesTask(tool)) prepareTool(execution, subject);
     const needsApproval = unrecorded(this.asksCaller.bind(this));
     // These must see the same `this` as `execute`, and a spread would drop those of a class.
     const hooks = ["toModelOutput", "onInputStart", "onInputDelta"].flatMap((name) => {

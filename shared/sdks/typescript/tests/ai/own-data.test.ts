@@ -182,6 +182,13 @@ class Shop {
   readonly inputSchema = inputSchema;
   price = 100;
   readonly field = () => --this.price;
+  readonly link = () => `https://shop.test/${--this.price}`;
+  readonly aliased = () => {
+    const shops = [0].map(() => {
+      return this;
+    });
+    for (const shop of shops) shop.price--;
+  };
 
   execute(): number {
     return --this.price;
@@ -197,6 +204,7 @@ const closureOf = (make: (shop: Shop) => () => unknown) =>
 
 test.each<[string, (shop: Shop) => () => unknown]>([
   ["a bound method", (shop) => shop.execute.bind(shop)],
+  ["text with the word this", (shop) => () => /this./.test(`this, ${--shop.price}`)],
   ["a bound argument", (shop) => ((it: Shop) => --it.price).bind(null, shop)],
   [
     "an object's function",
@@ -229,6 +237,8 @@ test("a tool's change to itself survives every crash", async () => {
 
 test.each<[string, (shop: Shop) => () => unknown]>([
   ["uses `this` in an arrow function", (shop) => shop.field],
+  ["uses `this` in an arrow function", (shop) => shop.link],
+  ["uses `this` in an arrow function", (shop) => shop.aliased],
   [
     "the variable `hidden`",
     () => {

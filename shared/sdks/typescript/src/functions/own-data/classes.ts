@@ -8,12 +8,19 @@ const BUILT_IN = [Error, TypeError, RangeError, SyntaxError, ReferenceError, URI
 export class Classes {
   private readonly all: readonly Class[];
 
-  constructor(listed: readonly Class[] = []) {
+  constructor(
+    private readonly listed: readonly Class[] = [],
+    private readonly others?: Pick<Classes, "prototypeOf">,
+  ) {
     this.all = [...BUILT_IN, AggregateError, ...listed];
   }
 
+  with(others: Pick<Classes, "prototypeOf">): Classes {
+    return new Classes(this.listed, others);
+  }
+
   prototypeOf(name: string): object | undefined {
-    return this.all.find((it) => it.name === name)?.prototype;
+    return this.all.find((it) => it.name === name)?.prototype ?? this.others?.prototypeOf(name);
   }
 
   /** Returns the name under which another process finds this prototype, if there is one. */

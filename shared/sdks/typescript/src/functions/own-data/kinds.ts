@@ -23,6 +23,29 @@ export interface Edit {
   set: [unknown, unknown][];
 }
 
+/** A task's variable as an object with the entry `value`. Only old journals have any. */
+export class Cell {
+  constructor(
+    readonly name: string,
+    readonly get: () => unknown,
+    readonly set: (value: unknown) => void,
+  ) {}
+
+  /** Variables have no identity, so this writes a marker to one and looks for it in the other. */
+  is(variable: { name: string; read(): unknown }): boolean {
+    if (variable.name !== this.name) return false;
+    try {
+      const value = this.get();
+      this.set(this);
+      const isSame = variable.read() === this;
+      this.set(value);
+      return isSame;
+    } catch {
+      return false; // In its frame, the name is unknown, uninitialized or constant.
+    }
+  }
+}
+
 const FIELDS = {
   entries: fieldsOf,
   set(object: object, key: unknown, value: unknown) {
@@ -39,6 +62,15 @@ const TYPED_ARRAYS = [
 ];
 
 export const KINDS: Kind[] = [
+  kind<Cell>({
+    name: "Cell",
+    matches: (it) => it instanceof Cell,
+    create() {
+      throw new TypeError("a stored value cannot create a variable");
+    },
+    entries: (it) => [["value", it.get()]],
+    set: (it, _, value) => it.set(value),
+  }),
   { name: "Object", matches: (it) => tagOf(it) === "Object", create: () => ({}), ...FIELDS },
   kind<unknown[]>({
     ...FIELDS,

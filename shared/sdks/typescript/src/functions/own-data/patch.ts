@@ -3,7 +3,7 @@
 import { deflateSync, inflateSync } from "node:zlib";
 import type { Classes } from "./classes.js";
 import { GraphReader, GraphWriter, type Node, type StoredEdit, Unrecordable } from "./graph.js";
-import { describePath, type Inventory, type Path, pathReader } from "./inventory.js";
+import { describePath, type Inventory, type Path } from "./inventory.js";
 import { difference, type Edit, type Entries, entriesOf, isEmpty } from "./kinds.js";
 import { isConnection, isData } from "./ownership.js";
 
@@ -48,11 +48,10 @@ export function writePatch(before: Inventory, classes: Classes): Patch {
  */
 export function readPatch(
   { edits = [], nodes = [] }: Patch,
-  roots: Entries,
+  read: (path: Path) => unknown[],
   classes: Classes,
   isOwn: (value: unknown) => boolean,
 ): { at: Path; object: object; edit: Edit; refused: string | undefined }[] {
-  const read = pathReader(roots);
   const resolve = (path: Path) => {
     const value = read(path).at(-1);
     if (value !== undefined) return value;

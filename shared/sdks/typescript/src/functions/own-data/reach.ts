@@ -4,12 +4,13 @@
 // that its text names, so the text narrows the search. It never decides what counts as a change.
 
 import { types } from "node:util";
+import { compileFunction } from "node:vm";
 import { shared } from "../../copies.js";
 import { isRecord } from "../../values/unpack.js";
 import { misuse } from "../context.js";
 import { type Closure, internalsOf, type Scope, variableIn } from "./inspector.js";
 import { Inventory } from "./inventory.js";
-import { hasPrivateFields, isObject, kindOf } from "./kinds.js";
+import { type Cell, hasPrivateFields, isObject, kindOf } from "./kinds.js";
 import { claim, isData, isUnrecorded, markShared } from "./ownership.js";
 
 const WORDS = /[\p{ID_Start}$_][\p{ID_Continue}$]*/gu;
@@ -17,8 +18,7 @@ const WORDS = /[\p{ID_Start}$_][\p{ID_Continue}$]*/gu;
 const ASSIGNING =
   /(?<![.\p{ID_Continue}$])([\p{ID_Continue}$]+)(?=\s*(?:\+\+|--|[-+*/%&|^<>?]*=(?![=>]))|\s+(?:of|in)\b)|(?:\+\+|--)[\s(]*([\p{ID_Continue}$]+)|[\])}/]\s*(?:\+\+|--|[-+*/%&|^<>?]*=(?![=>])|(?:of|in)\b)/gu;
 const ARROW = /^(?:async\s*)?(?:\(|[\p{ID_Continue}$]+\s*=>)/u;
-const LITERALS = /\/\/.*|\/\*[\s\S]*?\*\/|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'/g;
-const THIS = /\bthis\s*(?:[.[,)]|\?\.)/;
+const RECEIVERS = /\b(?:this|super)\b/g;
 const LOCAL_SCOPE = /^(Closure|Block|Catch|Local|With)/;
 
 /** The code of a call, and the objects that it is given. */
@@ -62,6 +62,7 @@ export class Reach {
     private readonly subject: Subject,
     task: Closure | undefined,
     private readonly run: symbol,
+    private readonly cells: readonly Cell[],
   ) {
     this.outer = task ? surroundingsOf(task) : [];
     // No captured variable can have this name.
@@ -118,7 +119,7 @@ export class Reach {
     // A class has the variables of its module, and its instances are reached by themselves.
     if (/^class\b/.test(text)) return;
     const isInstance = isObject(self) && !isRecord(self);
-    if (!isInstance && THIS.test(text.replace(LITERALS, ""))) {
+    if (!isInstance && usesThis(text)) {
       if (!ARROW.test(text)) this.name("this", self);
       else if (script === this.script) this.refuseThis();
     }
@@ -129,15 +130,17 @@ export class Reach {
     const ownScopes = countOwn(scopes, this.outer);
     const assignments = [...text.matchAll(ASSIGNING)].map(([, before, after]) => before ?? after);
     const functions: Closure[] = [];
-    for (const name of new Set(text.match(WORDS))) {
+    for (const name of wordsOf(closure)) {
       const depth = scopes.findIndex(({ object }) => Object.hasOwn(object, name));
       const scope = scopes[depth];
       if (!scope) continue;
       const value = variableIn(scope, name);
       if (depth >= ownScopes) markShared(value);
       else {
-        if (assignments.some((it) => it === name || it === undefined)) {
-          const read = () => variableIn(internalsOf(closure)?.scopes[depth] ?? scope, name);
+        const read = () => variableIn(internalsOf(closure)?.scopes[depth] ?? scope, name);
+        const cell = this.cells.find((it) => it.is({ name, read }));
+        if (cell) this.name(`(let ${name})`, cell);
+        else if (assignments.some((it) => it === name || it === undefined)) {
           this.variables.push({ name, read });
         }
         if (typeof value === "function") functions.push(value as Closure);
@@ -176,6 +179,24 @@ export class Reach {
         "seen. Write `const self = this` before the function, and use `self` in it",
     );
   }
+}
+
+export function wordsOf(closure: Closure): Set<string> {
+  return new Set(Function.prototype.toString.call(closure).match(WORDS));
+}
+
+/** The language's parser tells code from comments and strings, where any character is valid. */
+function usesThis(text: string): boolean {
+  const marked = text.replace(RECEIVERS, "@");
+  if (marked === text) return false;
+  const code = marked.replaceAll("import.meta", "meta");
+  return ![`(${code})`, `({${code}})`].some((expression) => {
+    try {
+      return compileFunction(expression);
+    } catch {
+      return false;
+    }
+  });
 }
 
 function surroundingsOf(task: Closure): string[] {

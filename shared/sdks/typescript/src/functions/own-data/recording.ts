@@ -5,15 +5,16 @@
 
 import { markNotSent } from "../../worker/outcome.js";
 import type { Call } from "../call.js";
-import { misuse } from "../context.js";
+import { isMisuse, misuse } from "../context.js";
 import type { TaskDefinition } from "../definitions.js";
 import type { Execution } from "../execution.js";
 import type { JournalEntry } from "../protocol.js";
 import { SINCE } from "../versions.js";
 import { Classes } from "./classes.js";
 import { Unrecordable } from "./graph.js";
-import { describePath } from "./inventory.js";
+import { describePath, type Path, pathReader } from "./inventory.js";
 import { applyEdit, isObject } from "./kinds.js";
+import { type OldNames, openCells } from "./old-journals.js";
 import { claim, isUnrecorded } from "./ownership.js";
 import { hidden, type Patch, readPatch, revealed, writePatch } from "./patch.js";
 import { Reach, type Subject, type Variable } from "./reach.js";
@@ -27,6 +28,7 @@ const assigned = new WeakMap<TaskDefinition, Map<string, Variable | null>>();
 
 export interface RecordingOptions {
   readonly classes?: Classes;
+  readonly oldNames?: OldNames | undefined;
   /** A guarded tool works on a copy of its context, so no other tool may use that meanwhile. */
   readonly kind?: "tool" | "guarded tool";
 }
@@ -136,9 +138,17 @@ export class Recording {
     }
   }
 
+  /** Returns a function that lists the values along a stored path. */
+  pathReader({ roots } = this.reach()): (path: Path) => unknown[] {
+    const read = pathReader(roots);
+    return (path) => {
+      const outer = roots.has(path[0] as string) ? undefined : this.options.oldNames?.root(path[0]);
+      return (outer ? pathReader(new Map([[path[0], outer]])) : read)(path);
+    };
+  }
+
   private reach(): Reach {
-    const { definition, data } = this.execution;
-    return new Reach(this.subject, definition.contract?.body, data.run);
+    return reachOf(this.execution, this.subject);
   }
 
   private async finish(watch: Watch): Promise<Patch | undefined> {
@@ -187,11 +197,11 @@ export class Recording {
     const isOwn = (it: unknown) => !isObject(it) || (!isUnrecorded(it) && claim(it, data.run));
     // The same code lacks a name only if that has turned out to be shared.
     const mayLack = isSameCode && reach.hasMetShared && execution.runtime >= SINCE.ownData;
-    if (execution.runtime < SINCE.ownData) refuseOldVariables(patch, reach);
     const reached = (patch.edits ?? []).filter(
       ({ at }) => !mayLack || reach.roots.has(at[0] as string),
     );
-    const edits = readPatch({ ...patch, edits: reached }, reach.roots, this.classes, isOwn);
+    const read = this.pathReader(reach);
+    const edits = readPatch({ ...patch, edits: reached }, read, this.classes, isOwn);
     const refused = edits.find((it) => it.refused);
     // Earlier versions also listed the variables that nothing reads.
     const isListed = this.call || execution.runtime >= SINCE.ownData || execution.replayedFor.size;
@@ -237,12 +247,19 @@ export class Recording {
   }
 }
 
-/** Earlier versions stored an assigned variable as an object with the field `value`. */
-function refuseOldVariables({ edits = [] }: Patch, { variables }: Reach): void {
-  const found = edits.find(
-    ({ at, set }) => set?.[0]?.[0] === "value" && variables.some(({ name }) => name === at.join()),
-  );
-  if (found) throw new Unrecordable(`needs an assignment to the variable \`${found.at[0]}\``);
+/** Call it while a task wraps a tool. */
+export function prepareTool(execution: Execution, subject: Subject): void {
+  if (execution.runtime >= SINCE.ownData) return;
+  try {
+    execution.data.cells.push(...openCells(reachOf(execution, subject)));
+  } catch (error) {
+    // A tool that cannot be read is refused only if it has to run.
+    if (!isMisuse(error)) throw error;
+  }
+}
+
+function reachOf({ definition, data }: Execution, subject: Subject): Reach {
+  return new Reach(subject, definition.contract?.body, data.run, data.cells);
 }
 
 function assignsTo(label: string, name: string): string {

@@ -10,6 +10,7 @@ import type { Execution } from "../execution.js";
 import type { Inventory } from "./inventory.js";
 import {
   applyEdit,
+  type Cell,
   difference,
   type Edit,
   type Entries,
@@ -52,6 +53,8 @@ export class Watch {
 export class Tracker {
   /** Identifies this run of the code as the owner of its objects. */
   readonly run = Symbol();
+  /** The variables that an old journal can store. */
+  readonly cells: Cell[] = [];
   /** The calls whose changes the code has received. */
   readonly applied = new Set<string>();
   /** By object, the last such call, and the turn in which it came. */
