@@ -102,8 +102,8 @@ class Handles(FunctionTest):
         until(
             "the retention", lambda: self.is_deleted(self.ids[2]) and self.is_deleted(self.ids[3])
         )
-        with self.assertLogs("standfast", "WARNING"):
-            self.assertEqual([it["task"] for it in handle.effects()], [self.ids[4]])
+        self.assertRaisesRegex(sf.StandfastError, f"those of {self.ids[3]}", handle.effects)
+        self.assertEqual([it["task"] for it in handle.effects(missing_ok=True)], [self.ids[4]])
         events = handle.stream()
         self.assertEqual(_summary([next(events) for _ in range(3)]), [1, "gap", 4])
         handle.signal("end", "done")
@@ -118,8 +118,7 @@ class Handles(FunctionTest):
             [it.get("task", handle.id) for it in handle.effects()], list(self.ids.values())
         )
         self.assertEqual(_summary(list(handle.stream())), [1, 2, 3, 4, 5, "end"])
-        with self.assertLogs("standfast", "WARNING"):
-            self.assertEqual(len(handle.effects(generations=2)), 2)
+        self.assertEqual(len(handle.effects(generations=2)), 2)
         with mock.patch.object(continuations, "GENERATIONS_MAX", 3):
             self.assertEqual(_summary(list(handle.stream())), [1, "gap", 5, "end"])
 

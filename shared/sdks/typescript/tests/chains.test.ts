@@ -1,7 +1,7 @@
 // A chain of continuations is one job, for handles and in the test kit.
 
 import { existsSync, writeFileSync } from "node:fs";
-import { expect, test, vi } from "vitest";
+import { expect, test } from "vitest";
 import {
   App,
   Client,
@@ -71,6 +71,8 @@ test("a handle outlives the generations that have expired", async () => {
   const seen = [await events.next(), await events.next(), await events.next()];
   expect(seen.map(({ value }) => value)).toMatchObject([{ data: 1 }, { type: "gap" }, { data: 4 }]);
   expect((await task.status()).id).toBe(ids[3]);
+  await expect(task.effects()).rejects.toThrow(`include those of ${ids[2]}`);
+  await expect(task.effects({ missingOk: true })).resolves.toBeInstanceOf(Array);
   await task.signal("end", 7);
   expect(await task.result()).toBe(7);
   expect(await summary(events)).toEqual(["end"]);
@@ -210,9 +212,5 @@ test("a handle lists the effects of all generations", async () => {
   const effects = await task.effects();
   expect(effects.map(({ receipt }) => receipt?.value)).toEqual([1, 2, 3]);
   expect(effects.at(-1)?.task).toBe((await task.status()).id);
-
-  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
   expect(await task.effects({ generations: 1 })).toMatchObject([{ receipt: { value: 3 } }]);
-  expect(warn).toHaveBeenCalledWith(expect.stringContaining("omit those of"));
-  warn.mockRestore();
 });

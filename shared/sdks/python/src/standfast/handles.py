@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from typing_extensions import Unpack
 
-from ._client.continuations import GENERATIONS_MAX, Chain
+from ._client.continuations import Chain
 from ._client.operations import Operations
 from ._client.plans import check_options, task_id
 from ._client.published import Published
@@ -145,7 +145,7 @@ class TaskHandle(_Handle, Generic[R]):
         return block_on(self._approval_link(step, options))
 
     def effects(
-        self, *, generations: int = GENERATIONS_MAX, children: bool = False
+        self, *, generations: int | None = None, children: bool = False, missing_ok: bool = False
     ) -> list[Effect]:
         """Lists the task's side effects, with their requests and receipts.
 
@@ -153,9 +153,10 @@ class TaskHandle(_Handle, Generic[R]):
         their `task`. That takes a few requests per task, and omits tasks that a retry or a rewind
         has replaced.
 
-        Reads the last `generations` tasks of a chain, and logs a warning if that omits any.
+        Reads all tasks of a chain, or the last `generations`. Raises if a task was deleted or you
+        cannot view it, unless `missing_ok` is set.
         """
-        return block_on(self._chain.effects(generations, children))
+        return block_on(self._chain.effects(generations, children, missing_ok))
 
     def holds(self) -> list[InboxItem]:
         """Lists what the task waits for.
@@ -251,10 +252,10 @@ class AsyncTaskHandle(_Handle, Generic[R]):
         return await self._approval_link(step, options)
 
     async def effects(
-        self, *, generations: int = GENERATIONS_MAX, children: bool = False
+        self, *, generations: int | None = None, children: bool = False, missing_ok: bool = False
     ) -> list[Effect]:
         """Lists the task's side effects. See `TaskHandle.effects`."""
-        return await self._chain.effects(generations, children)
+        return await self._chain.effects(generations, children, missing_ok)
 
     async def holds(self) -> list[InboxItem]:
         """Lists what the task waits for.

@@ -211,16 +211,25 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
 
   /**
    * Lists the job's side effects, oldest first, with their requests and receipts. Those of another
-   * generation than the handle's own name their `task`. Warns if it omits earlier generations.
+   * generation than the handle's own name their `task`. Reads all generations, or the last
+   * `generations`. Throws if a task was deleted or you cannot view it, unless `missingOk` is set.
    *
    * `children` appends those of its child tasks and detached tasks at any depth, which also name
    * their `task`. That takes a few requests per task, and omits tasks that a retry or a rewind has
    * replaced.
    */
   async effects({
-    generations = GENERATIONS_BEHIND_MAX,
+    generations = Infinity,
     children = false,
+    missingOk = false,
   } = {}): Promise<Effect[]> {
+    const miss = (task: string) => {
+      if (missingOk) return;
+      throw new Error(
+        `the effects of task ${this.id} include those of ${task}, which was deleted or which you ` +
+          "cannot view; pass `missingOk: true` to list the others",
+      );
+    };
     const effects: Effect[][] = [];
     // The loop also visits the chains that it appends.
     const chains = [await this.#latest()];
@@ -235,14 +244,10 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
           page.push(task === this.id ? effect : { ...effect, task });
         }
         pages.unshift(page);
-        if (children) for await (const child of this.#children(task)) chains.push(child);
+        if (children) for await (const child of this.#children(task, miss)) chains.push(child);
         task = view.lineage?.previous ?? undefined;
       }
-      if (task) {
-        console.warn(
-          `the effects of task ${this.id} omit those of ${task} and earlier generations, which were deleted or exceed \`generations\``,
-        );
-      }
+      if (task && pages.length < generations) miss(task);
       effects.push(pages.flat());
     }
     return effects.flat();
@@ -368,14 +373,12 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
   }
 
   /** Yields the latest generation of each task that a task's steps have started. */
-  async *#children(task: string): AsyncGenerator<string> {
+  async *#children(task: string, miss: (child: string) => void): AsyncGenerator<string> {
     for await (const { id, state } of this.#client.children(task)) {
       const view = await this.#find(id);
       if (view) yield view.lineage?.latest ?? id;
       // A cancelled task may never have been created.
-      else if (state !== "cancelled") {
-        console.warn(`the effects of task ${this.id} omit those of ${id}, which you cannot view`);
-      }
+      else if (state !== "cancelled") miss(id);
     }
   }
 

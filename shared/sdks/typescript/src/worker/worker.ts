@@ -146,11 +146,6 @@ export class Worker {
     if (typeof run !== "function") {
       throw new TypeError(`handler ${name}: expected worker.handler(name, (input, attempt) => …)`);
     }
-    if (run.length > 2) {
-      console.warn(
-        `standfast: handler ${name} has ${run.length} parameters, but receives (input, attempt)`,
-      );
-    }
     this.pool.handlers.set(name, withHandlerContext(run));
     this.sources.add(run, this.handler);
     const defaults = typeof first === "string" ? {} : stepDefaults(first);

@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-import logging
+import itertools
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Any, TypeVar
 
-from ..errors import ApiError
+from ..errors import ApiError, StandfastError
 from ..types import Effect, InboxItem, StreamEvent, Task
 from .operations import Operations
 
 CONTINUED_AS = "$continued_as"
 
 GENERATIONS_MAX = 100
-"""Chunks and effects are read task by task, so a handle looks back no further than this."""
+"""Chunks are read task by task, so a stream looks back no further than this."""
 
 T = TypeVar("T", bound=Mapping[str, Any])
-
-log = logging.getLogger("standfast")
 
 
 def successor(output: Any) -> str | None:
@@ -81,42 +79,43 @@ class Chain:
             items.append(item)
         return items
 
-    async def effects(self, generations: int, children: bool) -> list[Effect]:
+    async def effects(
+        self, generations: int | None, children: bool, missing_ok: bool
+    ) -> list[Effect]:
         effects: list[Effect] = []
         chains = deque([await self.latest()])
         while chains:
             id: str | None = chains.popleft()
             start = len(effects)
-            for _ in range(generations):
-                if not id or not (task := await _found(self._operations.get(id))):
+            for count in itertools.count():
+                if not id or count == generations:
+                    break
+                if not (task := await _found(self._operations.get(id))):
+                    self._miss(id, missing_ok)
                     break
                 own = [effect async for effect in self._operations.effects(id)]
                 named: list[Effect] = [{**it, "task": id} for it in own]
                 effects[start:start] = own if id == self._first else named
                 if children:
-                    chains += [child async for child in self._children(id)]
+                    chains += [child async for child in self._children(id, missing_ok)]
                 id = task["lineage"].get("previous") if "lineage" in task else None
-            if id:
-                log.warning(
-                    "the effects of task %s omit those of %s and earlier generations, "
-                    "which were deleted or exceed `generations`",
-                    self._first,
-                    id,
-                )
         return effects
 
-    async def _children(self, task: str) -> AsyncGenerator[str, None]:
+    async def _children(self, task: str, missing_ok: bool) -> AsyncGenerator[str, None]:
         """Yields the latest generation of each task that the task's steps have started."""
         async for child in self._operations.children(task):
             if found := await _found(self._operations.get(child["id"])):
                 lineage = found.get("lineage")
                 yield lineage.get("latest", found["id"]) if lineage else found["id"]
             elif child["state"] != "cancelled":  # It may never have been created.
-                log.warning(
-                    "the effects of task %s omit those of %s, which you cannot view",
-                    self._first,
-                    child["id"],
-                )
+                self._miss(child["id"], missing_ok)
+
+    def _miss(self, task: str, missing_ok: bool) -> None:
+        if not missing_ok:
+            raise StandfastError(
+                f"the effects of task {self._first} include those of {task}, which was deleted or "
+                "which you cannot view; pass `missing_ok=True` to list the others"
+            )
 
     async def stream(self, after: int | None) -> AsyncGenerator[StreamEvent, None]:
         """Joins the tasks' streams. Only the last one's `end` event is passed on."""
