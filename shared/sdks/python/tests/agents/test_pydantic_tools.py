@@ -1,6 +1,7 @@
 """Pydantic AI's tools, toolsets and sub-agents behave the same in a task, and after kills."""
 
 import asyncio
+import functools
 import math
 import sqlite3
 import threading
@@ -14,6 +15,7 @@ from fastmcp import FastMCP
 from pydantic_ai import RunContext
 from pydantic_ai.capabilities import AbstractCapability, Capability, HandleDeferredToolCalls, Hooks
 from pydantic_ai.mcp import MCPToolset
+from pydantic_ai.toolsets import DynamicToolset
 from pydantic_ai.ui import StateDeps
 
 from differential import Env, Suite
@@ -26,6 +28,7 @@ from pydantic_cases import (
     agent,
     calls,
     lookup_tool,
+    model,
     run,
     summary,
     warm_up,
@@ -260,6 +263,64 @@ async def an_external_tool(env: Env) -> Any:
     done = ai.DeferredToolResults(calls={first.output.calls[0].tool_call_id: "done"})
     second = await shop.run(message_history=first.all_messages(), deferred_tool_results=done)
     return first.output, summary(second)
+
+
+def placed(tool: Any, place: str) -> dict[str, Any]:
+    if place == "agent":
+        return {"tools": [tool]}
+    tools = ai.FunctionToolset([tool])
+    return {"toolsets": [tools if place == "toolset" else lambda _: tools]}
+
+
+async def deferring_to_the_background(place: str, env: Env) -> Any:
+    async def schedule() -> None:
+        job = asyncio.create_task(asyncio.sleep(1))
+        raise ai.CallDeferred(metadata={"job": job.get_name()})
+
+    output = [str, ai.DeferredToolRequests]
+    await ai.Agent(model(env), output_type=output, **placed(schedule, place)).run(env.prompt)
+
+
+for place in ("agent", "toolset", "function"):
+    suite.case(calls("schedule"), name=f"background_work_in_{place}", refused="durable=False")(
+        functools.partial(deferring_to_the_background, place)
+    )
+
+
+@suite.case(calls("schedule"), results, kills=3)
+async def an_external_tool_whose_own_work_has_ended(env: Env) -> Any:
+    async def schedule() -> None:
+        await asyncio.gather(asyncio.sleep(0), asyncio.sleep(0))
+        raise ai.CallDeferred
+
+    shop = agent(env, schedule, output_type=[str, ai.DeferredToolRequests])
+    first, _ = await asyncio.gather(shop.run(env.prompt), asyncio.sleep(1))
+    done = ai.DeferredToolResults(calls={first.output.calls[0].tool_call_id: "done"})
+    return summary(await shop.run(message_history=first.all_messages(), deferred_tool_results=done))
+
+
+async def choosing_a_toolset(form: str, env: Env) -> Any:
+    def discount(ctx: RunContext[Cart]) -> None:
+        ctx.deps.price -= 20
+
+    def choose(ctx: RunContext[Cart]) -> Any:
+        price = ctx.deps.price
+        return ai.FunctionToolset([ai.Tool(lambda: price, name="quote")])
+
+    toolsets = {
+        "function": choose,
+        "named": DynamicToolset(choose, id="prices"),
+        "nested": lambda _: DynamicToolset(choose).filtered(lambda *_: True),
+        "once": DynamicToolset(choose, per_run_step=False, id="prices"),
+    }
+    shop = agent(env, ai.Tool(discount, sequential=True), toolsets=[toolsets[form]])
+    return await run(env, shop, deps=Cart())
+
+
+for form in ("function", "named", "nested", "once"):
+    suite.case(
+        calls("discount", "quote"), calls("quote"), results, name=f"{form}_toolset_choice", kills=6
+    )(functools.partial(choosing_a_toolset, form))
 
 
 def delegating(env: Env, helper: ai.Agent[Any, Any]) -> ai.Agent[Any, Any]:

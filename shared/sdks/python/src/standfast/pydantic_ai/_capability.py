@@ -37,12 +37,14 @@ from .._agents.failures import REFUSALS, refusal
 from .._agents.nesting import in_agent
 from .._agents.runs import ToolCall, admitted, check_model_options, inside, kept_in_task
 from .._agents.transcripts import ToPrompt
+from .._functions.context import execution_for
 from .._functions.execution import Execution
 from .._worker.state import current
 from ..durable import sleep
 from ..errors import CodecError, UsageError
 from ..types import StepOptions
 from ._backend import Backend
+from ._deferrals import DeferralCheck
 from ._errors import is_misuse
 from ._guards import METADATA_KEY, refuse_skipped_guards, runs_in_task, tool_options
 from ._models import LIVE_MODEL, MeteredModel
@@ -51,7 +53,17 @@ from ._readers import note_sensitive_fields, with_code
 from ._relay import RELAY_ID, Relay, approved_context, refuse_nested_call, relayed_call, relaying
 from ._runs import AgentRun, date_requests, end_run, new_run_id, run_of
 from ._tools import approved_args, executing, shown_args
-from ._toolsets import Fixed, Registration, is_mcp, labelled, lists_with_io, registrable
+from ._toolsets import (
+    CHOICES_SINCE,
+    Choice,
+    Choosing,
+    Fixed,
+    Registration,
+    is_mcp,
+    labelled,
+    lists_with_io,
+    registrable,
+)
 from ._transcripts import AgentTranscript
 
 _FRAMEWORK_TOOLS = ("tool-search", "capability-load")
@@ -135,20 +147,27 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
 
         def prepare(leaf: AbstractToolset[AgentDepsT]) -> AbstractToolset[AgentDepsT]:
             registered = self._toolsets.get(leaf.id or "")
-            if registered is leaf:
-                return labelled(leaf) if lists_with_io(leaf) else leaf
-            if registered or lists_with_io(leaf):
-                return self._register_late(leaf, next(numbers))
-            return leaf
+            if registered is leaf and not isinstance(leaf, DynamicToolset):
+                return labelled(leaf) if is_mcp(leaf) else leaf
+            if not (registered or lists_with_io(leaf)):
+                return leaf
+            kind = "mcp" if is_mcp(leaf) else "toolset"
+            id = str(leaf.id) if registered is leaf else f"{kind}.{next(numbers)}"
+            is_old = execution_for(id).runtime < CHOICES_SINCE
+            if is_old or not isinstance(leaf, DynamicToolset):
+                return self._register_late(leaf, id)
+            choice = Choice(leaf)
+            return Choosing(self._register_late(choice.toolset, id), choice)
 
         prepared = toolset.visit_and_replace(prepare) if self.in_durable_context else toolset
         return super().get_wrapper_toolset(prepared)
 
-    def _register_late(self, leaf: AbstractToolset[Any], number: int) -> AbstractToolset[Any]:
+    def _register_late(self, leaf: AbstractToolset[Any], id: str) -> AbstractToolset[Any]:
         """Records the listing and the calls of a toolset for one run."""
-        id = f"{'mcp' if is_mcp(leaf) else 'toolset'}.{number}"
         if is_mcp(leaf):
             self._backend.servers.add(id)
+        else:
+            leaf = DeferralCheck(leaf)
         dynamic = DynamicToolset[Any](Fixed(leaf), per_run_step=False, id=id)
         assert self.agent
         parts: list[Any] = []

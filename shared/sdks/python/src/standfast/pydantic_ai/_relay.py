@@ -18,6 +18,7 @@ from .._agents.covers import Copy, running_on
 from .._agents.runs import ToolCall
 from .._functions.context import CalledInStep, execution_for
 from ..errors import UsageError
+from ._deferrals import checking_deferral
 
 RELAY_ID = "standfast.relay"
 
@@ -58,7 +59,8 @@ class Relay(FunctionToolset[Any]):
     ) -> Any:
         assert isinstance(tool, RelayedTool)
         try:
-            return await tool.source.call_tool(name, tool_args, ctx, tool.original)
+            with checking_deferral(name):
+                return await tool.source.call_tool(name, tool_args, ctx, tool.original)
         except CalledInStep as error:
             if isinstance(tool.toolset, FunctionToolset):
                 raise

@@ -23,6 +23,7 @@ from .._own_data.objects import is_application
 from .._own_data.ownership import workers_objects
 from ..definitions import Step, Task
 from ..types import Json
+from ._deferrals import with_deferral_check
 from ._outcomes import OUTCOME_FIELD, load, noting_invalid_inputs, returning, store
 from ._readers import with_code
 from ._relay import NeedsTask, RelayedTool
@@ -102,7 +103,9 @@ async def run_tool(
     async def body(approved: Json) -> Any:
         given = approved_args(params.tool_args, approved, ctx, tool)
         notes: Json = {}
-        noting = {"tool": noting_invalid_inputs(tool, notes)} if hasattr(tool, "call_func") else {}
+        noting: Json = {}
+        if hasattr(tool, "call_func"):
+            noting["tool"] = with_deferral_check(noting_invalid_inputs(tool, notes))
         try:
             with run.changes.watch(ctx, notes) as own:
                 with running_on(step.copy, own, "deps", "metadata"):

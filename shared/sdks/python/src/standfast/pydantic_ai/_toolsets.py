@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import copy
+import inspect
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from pydantic_ai import AbstractToolset, FunctionToolset
+from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, WrapperToolset
 from pydantic_ai.agent import AbstractAgent, WrapperAgent
 from pydantic_ai.models import Model
 from pydantic_ai.toolsets import DynamicToolset
+
+CHOICES_SINCE = 5
+"""The first version of the replay rules under which toolset functions run in the task's code."""
 
 
 class Registration(WrapperAgent[Any, Any]):
@@ -39,6 +44,62 @@ class Fixed:
 
     def __call__(self, ctx: Any) -> AbstractToolset[Any]:
         return self.toolset
+
+
+class Choice:
+    """Takes the place of a toolset function, and returns what that chose for the run's step.
+
+    Pydantic AI calls the function in a step. After a restart that is the step of an unfinished
+    tool, by when other tools may have changed the `deps` on which the choice depends.
+    """
+
+    def __init__(self, dynamic: DynamicToolset[Any]) -> None:
+        self._function = dynamic.toolset_func
+        self._has_chosen, self._inner = False, list[Choice]()
+        self._returned: AbstractToolset[Any] | None = None
+        self._chosen: AbstractToolset[Any] | None = None
+        self.toolset = copy.copy(dynamic)
+        self.toolset.toolset_func = self
+
+    def __call__(self, ctx: RunContext[Any]) -> AbstractToolset[Any] | None:
+        return self._chosen
+
+    async def renew(self, ctx: RunContext[Any]) -> None:
+        if self.toolset.per_run_step or not self._has_chosen:
+            await self.choose(ctx)
+        for inner in self._inner:
+            await inner.renew(ctx)
+
+    async def choose(self, ctx: RunContext[Any]) -> None:
+        result = self._function(ctx)
+        returned = await result if inspect.isawaitable(result) else result
+        if returned is not self._returned:
+            self._inner = []
+            copied = returned and returned.visit_and_replace(self._nested)
+            self._returned, self._chosen = returned, copied if self._inner else returned
+        self._has_chosen = True
+
+    def _nested(self, leaf: AbstractToolset[Any]) -> AbstractToolset[Any]:
+        if not isinstance(leaf, DynamicToolset):
+            return leaf
+        self._inner.append(inner := Choice(leaf))
+        return inner.toolset
+
+
+@dataclass
+class Choosing(WrapperToolset[Any]):
+    """Renews a choice in the task's code, so that a replay makes it at the same point."""
+
+    choice: Choice
+
+    async def for_run(self, ctx: RunContext[Any]) -> AbstractToolset[Any]:
+        if not self.choice.toolset.per_run_step:
+            await self.choice.choose(ctx)
+        return await super().for_run(ctx)
+
+    async def for_run_step(self, ctx: RunContext[Any]) -> AbstractToolset[Any]:
+        await self.choice.renew(ctx)
+        return await super().for_run_step(ctx)
 
 
 def leaves_of(agent: AbstractAgent[Any, Any]) -> list[AbstractToolset[Any]]:
