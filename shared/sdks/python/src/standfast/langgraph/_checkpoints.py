@@ -25,14 +25,16 @@ from langgraph.checkpoint.base import (
 )
 from langgraph.runtime import Runtime
 
+from .._agents.results import split_details, with_details
 from .._codec.exceptions import _SENSITIVE
 from .._functions.execution import Execution
+from .._functions.identity import token
 from ..types import Json
 from ._journal import Journal, framework_step
 from ._restarts import Histories
 from ._resumes import CHANNELS, COPIES, SAVED, Ask, Resume, through_updates, written
 from ._runs import GraphRun
-from ._scopes import drive, in_thread, on_task
+from ._scopes import drive, in_thread, on_task, refuse
 from ._values import pack, unpack
 
 Line = tuple[str, str]
@@ -43,6 +45,9 @@ _CALLS = "standfast:calls"
 
 They belong to no node, so LangGraph ignores them. A write cannot be replaced, so each is numbered.
 """
+
+_NEW_THREAD: list[Any] = [[], []]
+"""The output of a read that has found no checkpoint."""
 
 _views: weakref.WeakKeyDictionary[Execution, dict[int, TaskSaver]] = weakref.WeakKeyDictionary()
 
@@ -139,7 +144,8 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         drive(self.adelete_thread(thread_id, is_sync=True))
 
     async def adelete_thread(self, thread_id: str, is_sync: bool = False) -> None:
-        await _step("delete", lambda: self._ask("delete_thread", is_sync, thread_id), is_sync)
+        delete = functools.partial(self._ask, "delete_thread", is_sync, thread_id)
+        await _step("delete", str(thread_id), delete, is_sync)
         for line in [it for it in self._lines if it[0] == str(thread_id)]:
             del self._lines[line]
 
@@ -188,7 +194,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             return ids
 
         if self._real:
-            await _step("save", write, is_sync)
+            await _step("save", _line(config)[0], write, is_sync)
             self._saved_seeds.update([resume.seed] if resume else [])
             for id, line in changed.items():
                 self._lines[line][id].new_versions = None
@@ -253,7 +259,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             markers = [it["id"] for chain in chains for it in written(chain[0], SAVED)]
             return pack([markers, [[*_recorded(it[0]), _latest_calls(it)] for it in chains]])
 
-        markers, loaded = unpack(await _step("load", read, is_sync))
+        markers, loaded = unpack(await _step("load", line[0], read, is_sync))
         self._known_markers.update(markers)
         for checkpoint, metadata, parent, writes, (source, number, calls) in loaded:
             parent = parent and parent["configurable"]["checkpoint_id"]
@@ -308,8 +314,25 @@ class TaskSaver(BaseCheckpointSaver[Any]):
         return self.serde.loads_typed(stored) if self._real else stored
 
 
-async def _step(name: str, work: Any, is_sync: bool) -> Any:
-    return await on_task(lambda: framework_step(f"thread.{name}", work), is_sync)
+async def _step(name: str, thread: str, work: Any, is_sync: bool) -> Any:
+    """A record belongs to its thread, unless it only says that the thread was new.
+
+    That exception lets a node that starts over give its sub-agent another random thread.
+    """
+
+    async def body() -> Any:
+        output = await work()
+        return output if output == _NEW_THREAD else with_details(output, {"thread": token(thread)})
+
+    stored = await on_task(lambda: framework_step(f"thread.{name}", body), is_sync)
+    output, details = split_details(stored)
+    if details.get("thread", token(thread)) != token(thread):
+        refuse(
+            f"the recorded `thread.{name}` belongs to another thread than {thread!r}; take the "
+            "`thread_id` from the task's input, a step's result or the graph's state, and rewind "
+            "the task"
+        )
+    return output
 
 
 def _latest_calls(chain: Sequence[CheckpointTuple]) -> list[Any]:

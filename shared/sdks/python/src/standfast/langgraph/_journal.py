@@ -87,8 +87,8 @@ class Journal:
         #: The checkpoint IDs of each run that has been saved.
         self.checkpoint_ids: dict[str, list[str]] = {}
         for id, entry in self.entries.items():
-            if "thread.save-" in id and isinstance(output := entry.get("output"), dict):
-                self.checkpoint_ids |= output
+            if "thread.save-" in id and (output := unmark(entry.get("output"))[0]):
+                self.checkpoint_ids |= output if isinstance(output, dict) else {}
         #: The tasks that have sent the effects whose receipts this task has.
         self.senders: set[str] = set()
         self._children: defaultdict[str, list[Record]] = defaultdict(list)
