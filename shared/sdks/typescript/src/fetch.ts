@@ -6,7 +6,7 @@ import { sendInStep } from "./fetch/in-step.js";
 import { type ModelStepOptions, ModelSteps, STEP_OPTIONS } from "./fetch/model-steps.js";
 import { ModelRequest, Outgoing, type Prices } from "./fetch/request.js";
 import { failedResponse } from "./fetch/responses.js";
-import { activeAttempt, activeTask, type TaskScope } from "./functions/context.js";
+import { activeAttempt, activeTask, misuse, type TaskScope } from "./functions/context.js";
 import { LOCAL_TASK } from "./functions/direct-calls.js";
 import { unrecorded } from "./functions/own-data/ownership.js";
 import { isLimited, isMetered } from "./models/budget.js";
@@ -70,7 +70,7 @@ export function durableFetch(options: FetchOptions = {}): typeof fetch {
     const request = await ModelRequest.read(outgoing, price, fees);
     if (request) return sendInStep(attempt, request);
     if (!isLimited(attempt) || isFree(outgoing.method, outgoing.url)) return outgoing.send();
-    const error = new Permanent(
+    const error = misuse(
       `the task has a budget, but the cost of ${outgoing.label} is unknown; send it with a ` +
         "client without durableFetch(), and record its cost with attempt.addCost()",
     );

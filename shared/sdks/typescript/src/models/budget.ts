@@ -2,7 +2,8 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { shared } from "../copies.js";
-import { LimitReached, Permanent } from "../errors.js";
+import { LimitReached } from "../errors.js";
+import { misuse } from "../functions/context.js";
 import type { Attempt } from "../worker/attempt.js";
 import type { Cost } from "../worker/costs.js";
 import { ModelError } from "./failures.js";
@@ -100,13 +101,6 @@ export class Budget {
     return usd === undefined ? usd : usd + feesFor(usage.hosted ?? [], this.pricing.fees ?? {}).usd;
   }
 
-  /** Returns advice if one of these tools has a fee that the application has not stated. */
-  missingFee(hosted: HostedCalls[] = []): string | undefined {
-    const { missing } = feesFor(hosted, this.pricing.fees ?? {});
-    const advice = `set the model's \`fees\` to { ${missing} } in dollars per call`;
-    return missing && `the fee of a hosted tool is unknown; ${advice}`;
-  }
-
   /** Returns the most that the call can cost with an output limit. */
   upperCost(limit: number, outputBytes = Infinity): Cost {
     const { inputTokens: input, extraOutput = 0, choices = 1, tier, hasHourCache } = this.size;
@@ -167,6 +161,8 @@ export class MeteredCall implements Demand {
     }
     this.isCharged = true;
     this.close();
+    // A stored prompt or a gateway can add tools that the request does not declare.
+    this.requireFees(usage?.hosted);
   }
 
   /** Call it after `charge` if the reply ended at its output limit. Throws if that limit was ours. */
@@ -188,14 +184,12 @@ export class MeteredCall implements Demand {
     if (estimate.usd === undefined && attempt.limited.includes("usd")) {
       const { pricing, size } = this.budget;
       const model = pricing.model + (size.speed === "fast" ? " in fast mode" : "");
-      throw new Permanent(
+      throw misuse(
         `the task has a dollar limit, but the price of ${model} is unknown; ` +
           "set the model's `price` to { input, output } in dollars per million tokens",
       );
     }
-    const missing =
-      attempt.limited.includes("usd") && this.budget.missingFee(this.budget.size.hosted);
-    if (missing) throw new Permanent(`the task has a dollar limit, but ${missing}`);
+    this.requireFees(this.budget.size.hosted);
     if (!isOwnStep) {
       const signals = signal ? [signal, attempt.signal] : [attempt.signal];
       await Reservations.of(attempt).acquire(this, AbortSignal.any(signals));
@@ -217,9 +211,18 @@ export class MeteredCall implements Demand {
     Reservations.of(this.attempt).release(this);
   }
 
+  private requireFees(hosted: HostedCalls[] = []): void {
+    const { missing } = feesFor(hosted, this.budget.pricing.fees ?? {});
+    if (!missing || !this.attempt.limited.includes("usd")) return;
+    throw misuse(
+      "the task has a dollar limit, but the fee of a hosted tool is unknown; " +
+        `set the model's \`fees\` to { ${missing} } in dollars per call`,
+    );
+  }
+
   private record(reported: Usage): void {
     const { attempt } = this;
-    const { pricing, size } = this.budget;
+    const { size } = this.budget;
     const { cacheRead = 0, cacheWrite = 0, tier = size.tier, speed = size.speed } = reported;
     const usage = {
       ...reported,
@@ -228,11 +231,6 @@ export class MeteredCall implements Demand {
       input: Math.max(reported.input, cacheRead + cacheWrite),
     };
     attempt.addCost(costOf(usage, this.budget.usd(usage)));
-    const missing = this.budget.missingFee(usage.hosted);
-    if (!missing) return;
-    const message = `the cost of ${pricing.model} is incomplete, because ${missing}`;
-    attempt.log(message);
-    if (isLimited(attempt)) console.warn(`standfast: ${attempt.task}/${attempt.step}: ${message}`);
   }
 }
 

@@ -2,15 +2,18 @@
 
 import { createAnthropic } from "@ai-sdk/anthropic";
 import { createOpenAI } from "@ai-sdk/openai";
-import { APICallError, generateText, RetryError } from "ai";
+import { APICallError, generateText, RetryError, tool } from "ai";
 import { expect, test } from "vitest";
+import { z } from "zod";
 import { durable } from "../../src/ai.js";
 import { runStep, StepFailed } from "../../src/index.js";
 import { runTask } from "../../src/testing.js";
+import { calling } from "../models/provider.js";
 import { AgentRig, AT_ONCE, ask, MODES } from "./agent-rig.js";
 import { type Script, scripted } from "./scripted-model.js";
 
 const rig = new AgentRig();
+const DOLLARS = { lease: { limits: { usd: 5 } } };
 const run = <T>(body: () => T) => runTask(rig.app().task("agent", body));
 
 async function provided(script: Script) {
@@ -86,12 +89,29 @@ test("a hosted tool needs a fee, which is reserved and charged", async () => {
   const tools = { draw: openai.tools.imageGeneration() } as never;
   const draw = (fees: object) => {
     const body = () => ask(durable({ model, tools }, { model: { fees } }));
-    return runTask(rig.app().task("agent", body, { lease: { limits: { usd: 5 } } }));
+    return runTask(rig.app().task("agent", body, DOLLARS));
   };
   await expect(draw({})).rejects.toThrow("`fees` to { imageGeneration }");
   await expect(draw({ imageGeneration: 6 })).rejects.toThrow("its lease allows 5;");
   expect(requests).toEqual([]);
   expect((await draw({ imageGeneration: 0.2 })).cost.usd).toBeCloseTo(0.200225, 6);
+});
+
+test.each(MODES)("%s: a dollar limit needs the fee of an undeclared tool", async (mode) => {
+  const items = [{ type: "image_generation_call", id: "i", status: "completed", result: "AA==" }];
+  const { responses: model, requests } = await provided(() => ({ text: "Hi", items }));
+  const task = rig.app().task("agent", () => ask(durable({ model }), mode), DOLLARS);
+  await expect(runTask(task)).rejects.toThrow("`fees` to { imageGeneration }");
+  expect(requests).toHaveLength(1);
+});
+
+test.each(MODES)("%s: a sub-agent's unknown price is not passed to its parent", async (mode) => {
+  const { chat, openai, requests } = await provided(calling(["research", {}]));
+  const execute = () => ask(durable({ model: openai.chat("homemade") }), mode);
+  const tools = { research: tool({ inputSchema: z.object({}), execute }) };
+  const task = rig.app().task("agent", () => ask(durable({ model: chat, tools })), DOLLARS);
+  await expect(runTask(task)).rejects.toThrow("the price of openai.chat/homemade is unknown");
+  expect(requests).toHaveLength(1);
 });
 
 test("a reply keeps all headers except credentials", async () => {

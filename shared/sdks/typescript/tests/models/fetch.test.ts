@@ -61,11 +61,27 @@ describe("prices", () => {
     }
   });
 
-  test("a fee without a price is reported", async () => {
-    const { send } = await clients(() => ({ items: [{ type: "image_generation_call" }] }));
-    const { logs } = await runHandler(() => send("responses"));
-    expect(logs.join()).toContain("`fees` to { imageGeneration }");
-  });
+  test.each([
+    ["task", false],
+    ["task", true],
+    ["step", false],
+    ["step", true],
+  ])(
+    "only a dollar limit needs an undeclared tool's fee (%s, stream: %s)",
+    async (place, isStream) => {
+      const items = [{ type: "image_generation_call" }];
+      const { send, stream, requests } = await clients(() => ({ items }));
+      const ask = async () => void (await (isStream ? stream : send)("responses"));
+      const run = (options: object) => {
+        const app = new App();
+        const body = place === "step" ? app.step("draw", ask) : ask;
+        return runTask(app.task("ask", () => body(), options));
+      };
+      await expect(run(limit(50))).rejects.toThrow("`fees` to { imageGeneration }");
+      expect(requests).toHaveLength(1);
+      expect((await run({ lease: { limits: { tokens: 1e6 } } })).logs).toEqual([]);
+    },
+  );
 
   test.each<Json>(VECTORS.paid_tools)("a dollar limit needs the fee of $type", async (tool) => {
     const { send, requests } = await clients(hello);
