@@ -194,7 +194,7 @@ export class ToolCall {
       if (!(error instanceof Unrecordable)) throw error;
       throw misuse(
         `the result of the tool ${this.definition.name} cannot be restored: ${error.message}. ` +
-          "Return plain data, or list a class whose fields are all its state in `classes`",
+          "Return plain data, or register a codec for its class",
       );
     }
   }

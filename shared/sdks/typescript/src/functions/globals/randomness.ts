@@ -52,7 +52,8 @@ function refused(owner: Replacement["owner"], name: string): Replacement {
     throw execution.refuse(
       misuse(
         `${name}() was called in a task's own code, where a replay would get other values; use ` +
-          'crypto.randomUUID() or randomBytes(), or a step: await runStep("id", () => nanoid())',
+          'crypto.randomUUID() or crypto.randomBytes() with `import crypto from "node:crypto"`, ' +
+          'or a step: await runStep("id", () => nanoid())',
       ),
     );
   };
