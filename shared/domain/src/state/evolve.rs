@@ -253,6 +253,10 @@ fn status_counter(status: &StepStatus) -> Option<fn(&mut Header) -> &mut u32> {
     }
 }
 
+fn stalls_calls(status: &StepStatus) -> bool {
+    matches!(status, StepStatus::Held { hold } if hold.stalls_calls)
+}
+
 /// Removes a step from the header counter of its current status.
 fn leave_status(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     signal::end_wait(view, step)?;
@@ -264,6 +268,9 @@ fn leave_status(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideEr
     }
     if builds::is_waiting(&view.step(step)?.status) {
         view.edit_header(|header| decrement(&mut header.mismatched))?;
+    }
+    if stalls_calls(&view.step(step)?.status) {
+        view.edit_header(|header| decrement(&mut header.stalled))?;
     }
     match status_counter(&view.step(step)?.status) {
         Some(place) => view.edit_header(|header| decrement(place(header))),
@@ -282,6 +289,9 @@ fn enter_status(view: &mut View, step: &StepId, status: StepStatus) -> Result<()
     signal::begin_wait(view, step, &status)?;
     if builds::is_waiting(&status) {
         view.edit_header(|header| header.mismatched += 1)?;
+    }
+    if stalls_calls(&status) {
+        view.edit_header(|header| header.stalled += 1)?;
     }
     if let Some(place) = status_counter(&status) {
         view.edit_header(|header| *place(header) += 1)?;

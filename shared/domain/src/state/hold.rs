@@ -379,6 +379,9 @@ pub struct Hold {
     /// The call that no connected build can replay. `None` if the hold does not name it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub call: Option<StepId>,
+    /// Whether the step is a function with open calls that only it can run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stalls_calls: bool,
     /// The data source that the lease does not allow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
@@ -458,6 +461,7 @@ impl Hold {
             unapproved: false,
             refuses_keep: false,
             call: None,
+            stalls_calls: false,
             source: None,
             stale: Vec::new(),
         }

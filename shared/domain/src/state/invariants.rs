@@ -122,6 +122,9 @@ impl<'r> InvariantCheck<'r> {
             if !state.is_settled() {
                 count(open);
             }
+            if matches!(&state.status, StepStatus::Held { hold } if hold.stalls_calls) {
+                count("stalled");
+            }
             match &state.status {
                 StepStatus::Pending => {}
                 StepStatus::Ready { .. } | StepStatus::Retrying { .. } => count("active"),
@@ -145,6 +148,7 @@ impl<'r> InvariantCheck<'r> {
             ("active", header.active),
             ("waiting", header.waiting),
             ("blocked", header.blocked),
+            ("stalled", header.stalled),
             ("succeeded", header.succeeded),
             ("failed", header.failed),
             ("skipped", header.skipped),

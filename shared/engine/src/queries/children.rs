@@ -106,7 +106,8 @@ pub(crate) async fn blocked_descendants(
         open.extend(places.get(SEARCH_PAGE - 1).map(|last| (parent, step, last.index + 1, counts)));
         for child in held {
             let (records, header) = (&child.records, &child.records.header);
-            let (mut needs_person, mut progresses) = (header.task_holds > 0, header.active > 0);
+            let mut needs_person = header.task_holds > 0;
+            let mut progresses = header.active > 0 && header.mismatched + header.stalled == 0;
             let counts = counts && header.task_holds == 0;
             for live in &child.active_steps {
                 let hold = open_hold(&header.phase, live.step_group, &live.state);

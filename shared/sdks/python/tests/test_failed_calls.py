@@ -9,7 +9,7 @@ from typing import Any
 
 import standfast as sf
 from function_harness import FunctionTest
-from harness import until
+from harness import PATIENCE_SECONDS, until
 from standfast.testing import After, TaskStuck, run_task
 
 
@@ -27,6 +27,23 @@ class Provider:
 
 
 class FailedCalls(FunctionTest):
+    def test_a_function_that_fails_beside_a_retrying_call_blocks_its_task(self) -> None:
+        @self.app.step(retry={"backoff": "1h"})
+        async def flaky() -> None:
+            raise ConnectionError
+
+        async def broken() -> None:
+            await sf.run_step("first", lambda: None)
+            raise sf.Permanent("a bug")
+
+        @self.app.task
+        async def job() -> None:
+            await asyncio.gather(flaky(), broken())
+
+        self.serve()
+        with self.assertRaisesRegex(sf.TaskBlocked, "a bug"):
+            job.start().result(PATIENCE_SECONDS)
+
     def assert_retries_share_a_key(self, refund: Any) -> None:
         @self.app.task
         async def job(generation: int = 1) -> list[int]:

@@ -299,7 +299,8 @@ fn apply_failure_policy(
         | FailureClass::Rejected => HoldReason::Failures,
     };
     let unapproved = matches!(definition.plan.uses, Uses::Approval(_));
-    let hold = Hold { unapproved, ..Hold::new(reason, message.clone(), given.now) };
+    let stalls_calls = state.function.as_ref().is_some_and(|it| !it.inline.is_empty());
+    let hold = Hold { unapproved, stalls_calls, ..Hold::new(reason, message.clone(), given.now) };
     let held = Change::StepHeld { step: step.clone(), hold };
     let usual = match definition.plan.on_failure {
         Some(_) => None,

@@ -196,6 +196,9 @@ pub struct Header {
     /// The functions that no connected build can replay. Their ready calls cannot start either.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub mismatched: u32,
+    /// The failed functions that have calls of their own, which are active but cannot start.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub stalled: u32,
     /// True while the task is paused, which suspends its deadline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
@@ -400,8 +403,8 @@ impl Header {
             && !self.lineage().is_collecting
     }
 
-    /// Computes the displayed state by precedence: ended, cancelling, a task-level hold or a replay
-    /// mismatch, running, blocked, waiting, queued.
+    /// Computes the displayed state by precedence: ended, cancelling, a task-level hold or a
+    /// function that holds up its calls, running, blocked, waiting, queued.
     pub fn shown(&self) -> TaskState {
         match self.phase {
             Phase::Ended { ending: TaskOutcome::Completed, .. } => return TaskState::Completed,
@@ -412,7 +415,7 @@ impl Header {
             | Phase::Finally { ending: TaskOutcome::Cancelled } => return TaskState::Cancelling,
             Phase::Main | Phase::Closing { .. } | Phase::Finally { .. } => {}
         }
-        if self.task_holds + self.mismatched > 0 {
+        if self.task_holds + self.mismatched + self.stalled > 0 {
             TaskState::Blocked
         } else if !self.started && self.waiting == 0 && self.blocked == 0 {
             TaskState::Queued
