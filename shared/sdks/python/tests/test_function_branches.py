@@ -59,9 +59,14 @@ async def lost_in_as_completed() -> None:
     await next(iter(asyncio.as_completed([mail_later(), sf.now()])))
 
 
+async def in_a_failed_gather() -> None:
+    with contextlib.suppress(KeyError):
+        await asyncio.gather(asyncio.gather(mail_later()), fail())
+
+
 async def lost_in_gather() -> None:
     with contextlib.suppress(KeyError):
-        await asyncio.gather(mail_later(), fail())
+        await asyncio.gather(sf.sleep("1h"), fail())
 
 
 async def lost_behind_a_shield() -> None:
@@ -75,8 +80,6 @@ async def lost_as_a_gather() -> None:
 
     await asyncio.wait([loser(), asyncio.ensure_future(sf.now())], return_when="FIRST_COMPLETED")
     await next(iter(asyncio.as_completed([loser(), sf.now()])))
-    with contextlib.suppress(KeyError):
-        await asyncio.gather(loser(), fail())
 
 
 async def unawaited_gather() -> None:
@@ -110,6 +113,7 @@ class Branches(unittest.TestCase):
             "sleep-": nested,
             "sleep": after_a_timeout,
             "waiting for sleep": unawaited_gather,
+            "for sleep-": in_a_failed_gather,
             "input-1": lambda: sf.request_input("Well?"),
             "the branch `sleep`": lambda: asyncio.sleep(3600),
         }

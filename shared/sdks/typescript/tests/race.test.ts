@@ -89,6 +89,23 @@ test.each<[string, (release: () => Promise<unknown>) => unknown]>([
   expect(released).not.toHaveBeenCalled();
 });
 
+test("a failed Promise.all leaves only bare calls behind, and no code", async () => {
+  const failing = (sibling: (release: () => Promise<unknown>) => Promise<unknown>) =>
+    define(async (_, release) => {
+      const failure = sleep("1m").then(() => Promise.reject(new Error("down")));
+      await Promise.all([sibling(release), failure]).catch(ignore);
+    }).job;
+  const message = "without awaiting sleep-2";
+  await expect(runTask(failing((next) => later(sleep("1h"), next)))).rejects.toThrow(message);
+  await expect(runTask(failing((next) => sleep("1h").then(next)))).rejects.toThrow(message);
+  expect((await runTask(failing(() => sleep("1h")))).status).toBe("completed");
+  const lost = define(async (_, release) => {
+    const both = async () => Promise.all([1, 2].map(() => later(sleep("1h"), release)));
+    await Promise.race([both(), sleep("1m")]);
+  });
+  expect((await runTask(lost.job)).status).toBe("completed");
+});
+
 test("a loser of a native race can be left, but does not excuse another branch", async () => {
   const leaving = (hasOther: boolean) =>
     define(async (_, release) => {

@@ -66,7 +66,9 @@ _PYTHON_REFUSALS = {
     "unstorable-change": "cannot be recorded",
 }
 REFUSALS = {
-    "async": _PYTHON_REFUSALS | {"branch": "would end without", "unawaited": "never awaited"},
+    "async": _PYTHON_REFUSALS
+    | dict.fromkeys(("branch", "sibling"), "would end without")
+    | {"unawaited": "never awaited"},
     "sync": _PYTHON_REFUSALS | {"thread": "was called from a thread"},
 }
 

@@ -24,6 +24,7 @@ REFUSED = {
     "branch": "asyncio.create_task(much_later(effect))\nreturn",
     "client": 'app.client.start("child", {{"call": effect, "ms": 0}})',
     "decorator": "{await_}decorated(effect)",
+    "sibling": "await caught_gather(much_later(effect))\nreturn",
     "thread": "in_own_thread(lambda: work_blocking(effect, 0, 'never'))",
     "unawaited": "work(effect, 0)\nreturn",
     "unstorable-argument": "{await_}work(effect, object())",
@@ -200,7 +201,7 @@ class Writer:
                 branches = f"*map(partial, makers, paths), limit={node.limit or 100}"
                 lines.append(f"t.got_all(labels, parallel({branches}))")
             case "gather":
-                lines.append(f"t.got_all(labels, await asyncio.gather(*{calls}))")
+                lines.append(f"t.got_all(labels, await t.gather({calls}))")
             case "settled":
                 gather = f"asyncio.gather(*{calls}, return_exceptions=True)"
                 lines.append(f"t.got_all(labels, unwrap(await {gather}))")

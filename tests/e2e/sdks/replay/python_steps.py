@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import importlib
 import itertools
@@ -52,6 +53,16 @@ class Trace:
     def __init__(self, run: str) -> None:
         with unrecorded():
             self.run, self.anyone, self.execution = run, f"{run}/anyone", secrets.token_hex(6)
+        #: The branches that outlive a failed `gather`. They run until the program ends.
+        self.siblings: list[asyncio.Future[Any]] = []
+
+    async def gather(self, calls: list[Any]) -> list[Any]:
+        tasks = list(map(asyncio.ensure_future, calls))
+        try:
+            return await asyncio.gather(*tasks)
+        except Exception:
+            self.siblings += tasks
+            raise
 
     def note(self, kind: str, label: str | None, value: Any = None) -> None:
         _write(kind, label, run=self.run, execution=self.execution, value=value)
@@ -155,6 +166,14 @@ async def much_later(call: str) -> None:
     await work(call, 0)
 
 
+async def caught_gather(sibling: Any) -> None:
+    async def fail() -> None:
+        raise KeyError
+
+    with contextlib.suppress(KeyError):
+        await asyncio.gather(sibling, fail())
+
+
 def in_own_thread(function: Callable[[], Any]) -> None:
     with ThreadPoolExecutor() as pool:
         pool.submit(function).result()
@@ -196,6 +215,8 @@ async def child(call: str, ms: int) -> Any:
 async def run_async(seed: int, run: str) -> None:
     trace = Trace(run)
     await importlib.import_module(f"program_{seed}").main(trace, run)
+    for task in trace.siblings:
+        task.cancel()
     trace.note("returned", run)
 
 

@@ -21,6 +21,9 @@ const REFUSED: Record<string, (effect: Effect) => Promise<unknown>> = {
   async "returned without awaiting"(effect) {
     void sleep("1h").then(effect);
   },
+  async "use Promise.allSettled"(effect) {
+    await Promise.all([sleep("1h").then(effect), Promise.reject(new Error("down"))]).catch(() => {});
+  },
   async "assigned to the variable `total`"(effect) {
     let total = 0;
     await runStep("add", () => ++total);

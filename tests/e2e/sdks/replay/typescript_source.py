@@ -154,7 +154,8 @@ class Writer:
         return ['t.note("gate", at);', 't.got(at, await waitForSignal("gate"));']
 
     def write_all(self, node: Node) -> list[str]:
-        makers = ", ".join(f"(at: string) => {self.branch(child)}" for child in node.children)
+        inner = f"inner{node.site}" if node.style == "all" else "signal"
+        makers = ", ".join(f"(at: string) => {self.branch(it, inner)}" for it in node.children)
         sites = [child.site for child in node.children] * node.times
         call = f"makers[n % {len(node.children)}](`${{at}}.${{n}}`)"
         lines = [
@@ -177,7 +178,10 @@ class Writer:
         elif node.style == "settled":
             lines.append("t.gotAll(labels, unwrap(await Promise.allSettled(calls)));")
         else:
-            lines.append("t.gotAll(labels, await Promise.all(calls));")
+            got = "  t.gotAll(labels, await Promise.all(calls));"
+            keep = f"  if (error instanceof StepFailed) t.siblings.push(losers{node.site});"
+            lines = [*self.controller(node), *lines]
+            lines += ["try {", got, "} catch (error) {", keep, "  throw error;", "}"]
         return ["{", nest(*lines), "}"]
 
     def write_race(self, node: Node) -> list[str]:

@@ -32,6 +32,8 @@ function boundary(): void {
 /** Writes down what one execution of a program observes. */
 export class Trace {
   readonly anyone: string;
+  /** Cancels the branches that outlive a failed `Promise.all`, when the program ends. */
+  readonly siblings: AbortController[] = [];
   private readonly execution = nonce();
 
   constructor(private readonly run: string) {
@@ -132,6 +134,7 @@ export function serve(programs: Record<number, (t: Trace, at: string) => Promise
     const trace = new Trace(run);
     if (seed % 3 === 0) await checkRefusal(seed / 3, run);
     await programs[seed]?.(trace, run);
+    for (const controller of trace.siblings) controller.abort();
     trace.note("returned", run);
   };
   app.task("typescript", main, { retry });

@@ -3,10 +3,12 @@
 // A member is either a call, perhaps through `then`, or some other promise. Nothing shows which
 // calls the other promises await, so those are only watched until they settle.
 
+import { CallCancelled } from "../errors.js";
 import type { Call } from "./call.js";
 import { CallPromise, Link, unobserved } from "./call-promise.js";
 import type { Execution } from "./execution.js";
 import type { Result } from "./result.js";
+import { SINCE } from "./versions.js";
 
 type Combinator = "all" | "allSettled" | "any" | "race";
 
@@ -21,6 +23,8 @@ export class NativeRaces {
   private readonly others = new WeakMap<object, boolean>();
   /** Those that have lost since the last `review`, with whether they had waited for an event. */
   private readonly undecided = new Map<object, boolean>();
+  /** Those whose `Promise.all` has failed. They have lost no race, so the task must await them. */
+  private readonly siblings = new WeakSet<object>();
   private readonly lost = new Set<Result>();
   /** The withdrawn calls that the code has asked for again. */
   private readonly revived = new Set<Call>();
@@ -45,6 +49,8 @@ export class NativeRaces {
     const finish = (outcome: unknown, isError: boolean) => {
       const hasLosers = name === "race" || (name === "all" ? isError : name === "any" && !isError);
       if (hasLosers) this.decide(name, link, members, this.execution.turns > turns);
+      const hasFailed = name === "all" && isError && !(outcome instanceof CallCancelled);
+      if (hasFailed && this.execution.runtime >= SINCE.plainRaces) this.noteSiblings(members);
       const reasons = cancellation && isError === (name === "any") ? reasonsOf(outcome) : [];
       if (cancellation && reasons.includes(cancellation.error)) reject(cancellation.error);
       else (isError ? reject : resolve)(outcome);
@@ -85,14 +91,25 @@ export class NativeRaces {
       const link = CallPromise.linkOf(member);
       const pending = link?.sources.filter((it) => !it.isSettled) ?? [];
       link?.removeReader(race);
+      this.siblings.delete(member);
       for (const result of pending) {
         result.loss = name === "all" ? "all" : "race";
+        result.hasCodeLeft = false;
         this.lost.add(result);
         if (result.call) this.execution.calls.losers.add(result.call);
       }
       if (pending.length === 0) this.watch(member, hasWaited);
     }
     this.execution.onProgress();
+  }
+
+  private noteSiblings(members: Promise<unknown>[]): void {
+    for (const member of members) {
+      this.siblings.add(member);
+      for (const result of CallPromise.linkOf(member)?.sources ?? []) {
+        result.hasCodeLeft = result.link.hasCallbacks;
+      }
+    }
   }
 
   /** A member that has already settled, such as the winner, leaves `undecided` within this turn. */
@@ -105,7 +122,7 @@ export class NativeRaces {
       const hasLost = this.others.get(member);
       this.others.delete(member);
       if (this.undecided.delete(member) || !hasLost) return;
-      this.settledLosers++;
+      if (!this.siblings.has(member)) this.settledLosers++;
       if (value !== undefined) this.unreadValues++;
     };
     unobserved(() => member.then(onSettled, () => onSettled()));

@@ -24,6 +24,8 @@ export class Result {
   call: Call | undefined;
   isSettled = false;
   loss: Loss | undefined;
+  /** Whether callbacks wait for it, although its `Promise.all` has failed. */
+  hasCodeLeft = false;
   /** Called once, when the code next asks for it. */
   whenRead: (() => void) | undefined;
 

@@ -48,8 +48,9 @@ export class UnfinishedBranches {
     this.execution.fail(
       misuse(
         `the task returned without awaiting ${listed}. Add \`await\`, and replace ` +
-          "forEach(async …) with Promise.all(items.map(…)). To leave a branch behind, run it in " +
-          "race() or timeout(), or start it as a task of its own with task.start()",
+          "forEach(async …) with Promise.all(items.map(…)). If you catch an error of Promise.all, " +
+          "use Promise.allSettled instead. To leave a branch behind, run it in race() or " +
+          "timeout(), or start it as a task of its own with task.start()",
       ),
     );
   }
@@ -58,9 +59,9 @@ export class UnfinishedBranches {
     const { calls, timers, runtime } = this.execution;
     const isStrict = runtime >= SINCE.plainRaces;
     const work = calls.all.filter((it) => isUnfinished(it) && (isStrict || waitsForOthers(it)));
-    const delays = isStrict ? timers.results.filter(([, result]) => result.isAwaited) : [];
+    const delays = isStrict ? timers.results.filter(([, result]) => isFollowed(result)) : [];
     const all = [...work.map((it): [string, Result] => [it.id, it.result]), ...delays];
-    return all.filter(([, result]) => !result.hasLost && !result.isSettled);
+    return all.filter(([, result]) => (!result.hasLost || result.hasCodeLeft) && !result.isSettled);
   }
 }
 
@@ -68,7 +69,11 @@ function isUnfinished({ spec, result, isCancelled, isUnwinding }: Call): boolean
   // A value or a detached start settles at once, and a branch may be left waiting for a signal.
   const isHarmless = spec.kind === "value" || spec.step.join === "none";
   if (isCancelled || isUnwinding || isHarmless || spec.step.uses === "signal") return false;
-  return spec.step.uses !== "timer" || result.isAwaited;
+  return spec.step.uses !== "timer" || isFollowed(result);
+}
+
+function isFollowed(timer: Result): boolean {
+  return timer.isAwaited || timer.hasCodeLeft;
 }
 
 /** Whether returning cancels the call, however soon it would be ready. */

@@ -47,8 +47,9 @@ def unfinished_branch(code: Execution, caller: FunctionTask) -> UsageError | Non
         return None
     return UsageError(
         f"the task would end without {_describe(code, task)}; await each asyncio task that you "
-        "create, as `asyncio.TaskGroup` does, or cancel it. To let work outlast the task, start "
-        "it with another task's `.start(…)`"
+        "create, as `asyncio.TaskGroup` does, or cancel it. If you catch an error of `gather`, "
+        "pass `return_exceptions=True` instead. To let work outlast the task, start it with "
+        "another task's `.start(…)`"
     )
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from .._worker.state import current
 from ..errors import UsageError
 from .origins import Origin, origin
+from .versions import Since
 
 if TYPE_CHECKING:
     from .execution import Execution
@@ -64,14 +65,16 @@ class Gather(vars(asyncio.tasks)["_GatheringFuture"]):  # type: ignore[misc]
     def set_exception(self, error: Any, /) -> None:
         super().set_exception(error)
         if isinstance(error, asyncio.CancelledError):
+            self.has_lost_race = True
             self.exception()  # Otherwise asyncio logs it whenever a loser's code is discarded.
 
 
-def _are_left(gathers: Sequence[weakref.ref[Gather]]) -> bool:
-    """Whether there are some, and nothing waits for the rest of their children."""
+def _are_left(gathers: Sequence[weakref.ref[Gather]], *, or_failed: bool) -> bool:
+    """Whether there are some, and each has lost a race, or else has failed."""
     outers = filter(None, (it() for it in gathers))
     return bool(gathers) and all(
-        it.done() or it.has_lost_race or _are_left(it._gathers) for it in outers
+        it.has_lost_race or (or_failed and it.done()) or _are_left(it._gathers, or_failed=or_failed)
+        for it in outers
     )
 
 
@@ -177,7 +180,9 @@ class FunctionTask(asyncio.Task[Any]):
             return super().cancelled()
         if self._cancellations or self.has_lost_race or self._queues:
             return True
-        return _are_left(self._gathers)
+        # A failed `gather` stops none of its children. Only a bare call has no code left to run.
+        or_failed = self.is_bare or self.code.runtime < Since.FINISHED_BRANCHES
+        return _are_left(self._gathers, or_failed=or_failed)
 
     def _is_gathered(self) -> bool:
         return any((outer := it()) and not outer.done() for it in self._gathers)
