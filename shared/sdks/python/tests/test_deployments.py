@@ -101,6 +101,36 @@ class Deployments(FunctionTest):
         stored = self.client.step(handle.id, "draft-3")["input"]
         self.assertEqual(stored, {"value": "b" * 900 + "3"})
 
+    def test_a_recorded_change_applies_only_to_the_values_that_it_was_made_to(self) -> None:
+        def billing(**changed: Any) -> Any:
+            async def code(steps: dict[str, Step]) -> Any:
+                bill: Any = {"cents": 100, "lines": ["base"], "note": "a", "to": "ana"} | changed
+
+                def add_fee() -> None:
+                    bill["lines"].append("fee")
+                    bill.update(cents=bill["cents"] + 10, note=bill["note"] + "!")
+
+                await sf.run_step("fee", add_fee)
+                await sf.wait_for_signal("go")
+                return bill
+
+            return code
+
+        changes: list[Any] = [{"cents": 200}, {"lines": []}, {"note": "b"}, {"to": "bo"}]
+        for number, changed in enumerate(changes):
+            old = self.deploy(f"old-{number}", billing())
+            handle = self.start("signal.go-1")
+            self.retire(old)
+            new = self.deploy(f"new-{number}", billing(**changed))
+            handle.signal("go")
+            if "to" in changed:
+                expected = {"cents": 110, "lines": ["base", "fee"], "note": "a!", "to": "bo"}
+                self.assertEqual(self.finish(handle), expected)
+            else:
+                self.assertRegex(self.mismatch(handle), "`fee-1`.*changed `bill`")
+                handle.cancel()
+            self.retire(new)
+
     def test_a_stopped_turn_that_no_build_can_replay_holds_the_repeat_of_its_payment(self) -> None:
         def deploy(build: str, first: str) -> Worker:
             app = App(self.server.url, self.server.token, queue=self.queue, build=build)

@@ -5,7 +5,7 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { expect, onTestFinished, test } from "vitest";
-import { App, waitForSignal } from "../src/index.js";
+import { App, runStep, waitForSignal } from "../src/index.js";
 import { chosenBuild, Sources } from "../src/worker/build.js";
 import { FunctionRig } from "./function-rig.js";
 import { until } from "./rig.js";
@@ -96,6 +96,27 @@ test("a changed prompt keeps its result, and the history says so", async () => {
   const { input } = await rig.client.step(task.id, "draft-3");
   expect(input).toEqual({ value: `${"b".repeat(2000)}3` });
 });
+
+test.each([{ cents: 200 }, { lines: [] }, { to: "bo" }])(
+  "a recorded change applies only to the values that it was made to: %o",
+  async (changed) => {
+    const billing =
+      (changed = {}): Code =>
+      async ({ refund }) => {
+        const bill = { cents: 100, lines: ["base"], to: "ana", ...changed };
+        await runStep("fee", () => {
+          bill.cents += 10;
+          bill.lines.push("fee");
+        });
+        await refund(5);
+        return bill;
+      };
+    const task = await new Deployment().approveOn(billing(), billing(changed));
+    if ("to" in changed) {
+      expect(await rig.result(task)).toEqual({ cents: 110, lines: ["base", "fee"], to: "bo" });
+    } else expect((await rig.held(task.id, "main")).hold.message).toMatch(/`fee-1`.*changed bill/);
+  },
+);
 
 test("a call that is inserted before a finished one is named, and needs a rewind", async () => {
   const paying: Code = async ({ draft, refund }) => refund(await draft(5));

@@ -22,6 +22,8 @@ class ChangedCalls:
         self.is_urgent = False
         #: A call that has taken the result of a later one, because it was inserted before that.
         self.inserted: Call | None = None
+        #: Reports a call that has changed data which has another value in this code.
+        self.changed_data: Json | None = None
         #: The IDs of the calls that other builds have recorded.
         self.of_other_builds: set[str] = set()
         self._recorded: set[tuple[str, str, str | None]] = set()
@@ -35,6 +37,10 @@ class ChangedCalls:
             if "status" not in fields:
                 self._open[id] = {**fields, "step": id}
             self._recorded.add((build, id.rpartition("-")[0], fields.get("fingerprint")))
+
+    def note_data(self, id: str, variable: str) -> None:
+        error = f"ChangedData: this call changed `{variable}`, which now starts with other values"
+        self.changed_data = self.changed_data or {"missing": id, "error": error[:200]}
 
     def accept(self, entry: Json, call: Call) -> bool:
         """Returns whether `call` may receive an entry that has another fingerprint."""

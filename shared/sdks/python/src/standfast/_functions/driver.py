@@ -220,6 +220,8 @@ class Driver:
         if code.runtime < Since.HINTS and code.entries and not code.returned:
             await self._pacing.finish_short_waits()
         code.changed.clear()
+        if report := changes.changed_data:
+            raise Mismatch(report["missing"], report)
         if code.returned and not code.is_frozen:
             code.freeze(code.returned)
             is_success = not code.returned.error and not code.cleanup

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._codec.frames import is_tabular
 from .._functions.clock import unrecorded
+from .._functions.versions import Since
 from ..errors import CodecError, NotSent, UsageError
 from ..types import Json
 from .objects import Reader, has_parts, is_connection
@@ -27,6 +28,7 @@ from .snapshots import (
     Edit,
     Snapshot,
     follow,
+    has_other_base,
     is_applied,
     is_field_missing,
     load_edit,
@@ -346,6 +348,9 @@ class ChangeLog:
             if author != _TASK and is_field_missing(stored, edit):
                 raise KeyError(edit.key)
             repeated = self._task_edits.get(edit.slot)
+            if not repeated and self._is_checked(author) and has_other_base(stored, edit, reader):
+                variable = stored["in"][0].partition(" ")[2] or "context"
+                return self._execution.replay.changes.note_data(author, variable)
             if repeated and author == _TASK:
                 if stored.keys() & {"index", "from", "append"}:
                     continue
@@ -358,6 +363,12 @@ class ChangeLog:
             threads = [] if repeated else entry.get("threads", [])
             self.confused |= dict.fromkeys(threads if threads[1:] else (), threads)
             self.edits[threads[0] if threads else author].append(edit)
+
+    def _is_checked(self, step: str) -> bool:
+        """Applied to data that a deployment has changed, an edit gives what no build computes."""
+        code = self._execution
+        is_exact = code.runtime >= Since.CLOSURE_CHANGES
+        return is_exact and step in code.replay.changes.of_other_builds
 
 
 def not_sent(problem: str) -> Exception:

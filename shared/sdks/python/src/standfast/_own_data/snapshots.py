@@ -21,6 +21,7 @@ from .._codec.classes import BUILT_IN_NAMES
 from .._codec.comparison import is_same
 from .._codec.frames import checksum, is_tabular
 from .._codec.records import MISSING
+from .._functions.identity import token
 from ..types import Json
 from .objects import (
     Parts,
@@ -287,7 +288,7 @@ class Snapshot:
         if type(old) in NUMBERS and type(new) in NUMBERS:
             stored["from"] = writer.write(old)
         elif old is not MISSING and new is not MISSING:
-            stored["replaces"] = True
+            stored["replaces"] = _digest(old)
         return stored if new is MISSING else stored | {"to": writer.write(new)}
 
     def classes(self) -> dict[str, type]:
@@ -349,6 +350,19 @@ def load_edit(stored: Json, reader: Reader) -> Edit:
 def is_field_missing(stored: Json, edit: Edit) -> bool:
     """Whether the edited field is gone. If it was renamed, the new one would lose the value."""
     return edit.old is MISSING and bool(stored.keys() & {"from", "replaces"})
+
+
+def has_other_base(stored: Json, edit: Edit, reader: Reader) -> bool:
+    """Whether the edit was made to another value, or to a list of another length."""
+    if "of" in stored:
+        return bool(len(edit.target if edit.kind == "index" else edit.old) != stored["of"])
+    if "from" in stored:
+        return not is_same(edit.old, reader.read(stored["from"]))
+    return isinstance(digest := stored.get("replaces"), str) and digest != _digest(edit.old)
+
+
+def _digest(value: Any) -> str:
+    return token(repr(value) if type(value) in (*PRIMITIVES, Decimal) else "")
 
 
 def is_applied(stored: Json, edit: Edit) -> bool:

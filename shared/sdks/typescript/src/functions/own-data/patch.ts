@@ -1,15 +1,16 @@
 // The stored form of a call's changes to its task's data.
 
 import { deflateSync, inflateSync } from "node:zlib";
+import { digest } from "../identity.js";
 import type { Classes } from "./classes.js";
 import { GraphReader, GraphWriter, type Node, type StoredEdit, Unrecordable } from "./graph.js";
 import { describePath, type Inventory, type Path } from "./inventory.js";
-import { difference, type Edit, type Entries, entriesOf, isEmpty } from "./kinds.js";
+import { difference, type Edit, type Entries, entriesOf, isEmpty, isObject } from "./kinds.js";
 import { isConnection, isData } from "./ownership.js";
 
 export interface Patch {
-  /** `refused` says why a change could not be stored. */
-  edits?: (StoredEdit & { at: Path; refused?: string })[];
+  /** `was` is the `baseOf` the edit, and `refused` says why it could not be stored. */
+  edits?: (StoredEdit & { at: Path; was?: string; refused?: string })[];
   nodes?: Node[];
   /** The task's variables to which the call has assigned. No replay can set them. */
   reassigned?: string[];
@@ -32,7 +33,7 @@ export function writePatch(before: Inventory, classes: Classes): Patch {
     if (isEmpty(edit)) continue;
     const at = before.pathOf(object) as Path;
     try {
-      edits.push({ at, ...writer.edit(object, edit, object) });
+      edits.push({ at, was: baseOf(old, edit), ...writer.edit(object, edit, object) });
     } catch (error) {
       if (!(error instanceof Unrecordable)) throw error;
       edits.push({ at, refused: error.message });
@@ -51,7 +52,13 @@ export function readPatch(
   read: (path: Path) => unknown[],
   classes: Classes,
   isOwn: (value: unknown) => boolean,
-): { at: Path; object: object; edit: Edit; refused: string | undefined }[] {
+): {
+  at: Path;
+  object: object;
+  edit: Edit;
+  was: string | undefined;
+  refused: string | undefined;
+}[] {
   const resolve = (path: Path) => {
     const value = read(path).at(-1);
     if (value !== undefined) return value;
@@ -60,12 +67,19 @@ export function readPatch(
   const reader = new GraphReader(nodes, classes, resolve);
   return edits
     .filter(({ at }) => read(at).every(isOwn))
-    .map(({ at, refused, ...stored }) => ({
+    .map(({ at, was, refused, ...stored }) => ({
       at,
+      was,
       refused,
       object: resolve(at) as object,
       edit: reader.edit(stored),
     }));
+}
+
+/** Digests the primitive values that an edit replaces, such as the length of an array. */
+export function baseOf(before: Entries, { drop, set }: Edit): string {
+  const values = [...drop, ...set.map(([key]) => key)].map((key) => before.get(key));
+  return digest(values.map((it) => (isObject(it) ? "" : String(it))).join("\0"), 8, "base64url");
 }
 
 /** Replaces changes that do not fit beside an error with the reason to refuse them. */

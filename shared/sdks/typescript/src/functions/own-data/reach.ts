@@ -168,15 +168,16 @@ export class Reach {
   private refuseRuntime(hidden: string): never {
     throw misuse(
       `${this.subject.label} may change its task's data, but this runtime cannot read ${hidden}, ` +
-        "so a replay could not restore that. Define a step outside the task, and pass its data: " +
-        'const step = app.step("name", ({ id }) => …), then await step({ id })',
+        "so a replay could not restore that. Define a step outside the task, pass its data, and " +
+        'return its changes: const step = app.step("name", ({ id }) => …), then await step({ id })',
     );
   }
 
   private refuseThis(): never {
     throw misuse(
       `${this.subject.label} uses \`this\` in an arrow function, where a change to it cannot be ` +
-        "seen. Write `const self = this` before the function, and use `self` in it",
+        "seen. Write `const self = this` before the function, and use `self` in it. If it belongs " +
+        "to a library's client, create that outside the task, or wrap it in unrecorded()",
     );
   }
 }

@@ -13,10 +13,10 @@ import { SINCE } from "../versions.js";
 import { Classes } from "./classes.js";
 import { Unrecordable } from "./graph.js";
 import { describePath, type Path, pathReader } from "./inventory.js";
-import { applyEdit, isObject } from "./kinds.js";
+import { applyEdit, entriesOf, isObject } from "./kinds.js";
 import { type OldNames, openCells } from "./old-journals.js";
 import { claim, isUnrecorded } from "./ownership.js";
-import { hidden, type Patch, readPatch, revealed, writePatch } from "./patch.js";
+import { baseOf, hidden, type Patch, readPatch, revealed, writePatch } from "./patch.js";
 import { Reach, type Subject, type Variable } from "./reach.js";
 import { changedTogether, notSeparable, RETURN_ADVICE, Watch } from "./tracker.js";
 
@@ -221,6 +221,15 @@ export class Recording {
     const own = data.ended.find(({ call }) => call === step)?.changes;
     if (own && edits.some(({ object }) => !own.some((it) => it.object === object))) {
       throw changedTogether(this.subject.label);
+    }
+    // Applied to data that a deployment has changed, an edit gives what no build computes.
+    const changed = (own || isSameCode ? [] : edits).find(
+      ({ object, edit, was }) => was && was !== baseOf(entriesOf(object), edit),
+    );
+    if (changed) {
+      const text = `this call changed ${describePath(changed.at)}, which now starts with other values`;
+      execution.reportMismatch(step, Object.assign(new Error(text), { name: "ChangedData" }));
+      return false;
     }
     for (const { object } of edits) data.writers.set(object, { call: step, turn: execution.turns });
     if (!own) for (const { object, edit } of edits) applyEdit(object, edit);
