@@ -15,6 +15,7 @@ import time
 import uuid
 from collections.abc import Awaitable, Callable
 from datetime import date, datetime, timezone
+from importlib import import_module
 from typing import Any
 from unittest import mock
 from uuid import UUID, uuid1, uuid4
@@ -123,6 +124,22 @@ class Values(FunctionTest):
             handle.signal("go")
             self.finish(handle)  # Another argument would be a mismatch.
             replay(task, handle.id)
+
+    def test_numpys_shared_generator_repeats_too(self) -> None:
+        numpy, pandas, seen = import_module("numpy"), import_module("pandas"), []
+
+        @self.app.task
+        async def job() -> None:
+            seen.append([numpy.random.randn(), *pandas.Series(range(10**4)).sample(3)])
+            numpy.random.seed(1)
+            await sf.sleep("1h")
+            self.assertEqual(numpy.random.rand(), numpy.random.RandomState(1).rand())
+
+        numpy.random.seed(2)
+        replay(job, run_task(job).journal)
+        self.assertEqual(seen[0], seen[-1])
+        self.assertEqual(numpy.random.rand(), numpy.random.RandomState(2).rand())
+        self.assertIs(pickle.loads(pickle.dumps(numpy.random.rand)), numpy.random.rand)
 
     def test_the_time_is_that_of_the_last_entry_or_timer(self) -> None:
         start = datetime(2031, 5, 6, tzinfo=timezone.utc)

@@ -31,6 +31,8 @@ class Clock:
         #: Serves the `random` module once the code has seeded that itself.
         self.generator: Any = None
         self.next_gauss: float | None = None
+        #: Serves the functions of `numpy.random`, from their first use.
+        self.numpy: Any = None
         self._seed = self._key = seed
         self._draws: Counter[str] = Counter()
         self._readings, self._first_read_at = 0, 0.0
@@ -83,7 +85,7 @@ class Clock:
         """Returns the clock of a thread, which must not see the entries that arrive as it runs."""
         own = copy.copy(self)
         own._seed = own._key = self.draw("thread", 16).hex()
-        own._draws, own._readings = Counter(), 0
+        own._draws, own._readings, own.numpy = Counter(), 0, None
         return own
 
 

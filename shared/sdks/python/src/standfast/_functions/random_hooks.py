@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import _random
 import functools
+import importlib
 import os
 import random
+import sys
 import uuid
 from typing import Any
 
@@ -24,8 +26,14 @@ _FUNCTIONS: dict[str, Any] = {"urandom": os.urandom, **vars(random), **vars(uuid
 """Taken at import, because a test may have replaced some by the time that a task runs."""
 
 
-@functools.cache
 def cover_randomness() -> None:
+    _cover_standard_library()
+    if "numpy" in sys.modules:
+        _cover_numpy(importlib.import_module("numpy.random"))
+
+
+@functools.cache
+def _cover_standard_library() -> None:
     shared = _FUNCTIONS["_inst"]  # The functions of `random` are its methods.
     shared.__class__ = _SharedRandom
     redirect(_FUNCTIONS["random"], lambda _: shared.random)
@@ -35,6 +43,25 @@ def cover_randomness() -> None:
         if name in _FUNCTIONS:  # They read the host's address, or the process's previous value.
             redirect(_FUNCTIONS[name], functools.partial(_in_task, make))
     _seed_new_generators()
+
+
+@functools.cache
+def _cover_numpy(module: Any) -> None:
+    """Its functions are the methods of a shared generator, which pandas' `sample` uses too."""
+
+    def drawing(name: str, real: Hook) -> Hook:
+        def hook(*args: Any, **kwargs: Any) -> Any:
+            if not (clock := task_clock()):
+                return real(*args, **kwargs)
+            clock.numpy = clock.numpy or module.RandomState(list(clock.draw("numpy", 32)))
+            return getattr(clock.numpy, name)(*args, **kwargs)
+
+        functools.update_wrapper(hook, real)
+        hook.__module__, hook.__qualname__ = module.__name__, name  # For pickle.
+        return hook
+
+    for name in vars(module).keys() & set(module.mtrand.__all__) & vars(module.RandomState).keys():
+        setattr(module, name, drawing(name, getattr(module, name)))
 
 
 def _bits(clock: Clock, kind: str, count: int) -> int:
