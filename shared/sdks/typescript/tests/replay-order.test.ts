@@ -243,6 +243,29 @@ test.each(["its own first run", "a running task"])(
   },
 );
 
+test("identical calls that a limiter did not delay at first survive competing replays", async () => {
+  const app = rig.app();
+  let limit = semaphore(2);
+  const job = app.task("competing", async () => {
+    const each = (n: number) => limit(() => runStep("work", () => n));
+    const results = await Promise.all(range(4).map(each));
+    await waitForSignal("go");
+    return results;
+  });
+  const stop = rig.serve(app);
+  const tasks = [];
+  for (const _ of range(4)) {
+    const task = await job.start();
+    await rig.suspended(task.id, "signal.go-1");
+    tasks.push(task);
+  }
+  await stop();
+  limit = semaphore(2);
+  for (const task of tasks) await task.signal("go");
+  rig.serve(app);
+  for (const task of tasks) expect(await rig.result(task)).toEqual(range(4));
+});
+
 test("a shared queue runs bound callbacks in their own tasks", async () => {
   const [app, limit, queued] = [rig.app(), queue(), gate()];
   let count = 0;

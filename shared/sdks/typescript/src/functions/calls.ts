@@ -37,6 +37,8 @@ export class Calls {
   /** Whether every call of the code and of its journal was made in a turn. */
   isOrdered = true;
 
+  /** Whether that is true of its journal, so that an undisturbed replay can repeat it. */
+  private wasOrdered = true;
   /** The entries without a fingerprint whose calls the code has not made. */
   private readonly kept = new Map<string, { entry: JournalEntry; position: number }>();
   /** By `Call.identity`, the number of calls so far, and a pending one that followed no turn. */
@@ -72,7 +74,8 @@ export class Calls {
   note(id: string, description: Description | JournalEntry, position?: number): void {
     const call = this.pending.get(id);
     this.changes.note(id, description);
-    this.isOrdered &&= wasOrdered(description);
+    this.wasOrdered &&= wasOrdered(description);
+    this.isOrdered &&= this.wasOrdered;
     if (call) call.isRecorded = true;
     else if (position === undefined || description.fingerprint) this.recorded.add(id, description);
     else this.kept.set(id, { entry: description as JournalEntry, position });
@@ -170,7 +173,7 @@ export class Calls {
         "an interval or a limiter that tasks share, whose order a replay does not repeat. Move " +
         `that into a step, or name each branch: scope(\`item-\${id}\`, () => …)`,
     );
-    if (call.isRecorded) this.execution.reportMismatch(call.id, error);
+    if (call.isRecorded) this.execution.reportMismatch(call.id, error, this.wasOrdered);
     else this.execution.fail(error);
   }
 

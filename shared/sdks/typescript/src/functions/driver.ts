@@ -204,6 +204,7 @@ export class Driver implements Runner {
     const { execution, host } = this;
     if (this.isActive) return this.letCodeRun();
     const { ending, mismatch, calls, cleanup, timers } = execution;
+    if (mismatch?.isDelayed && this.mayReplayUndisturbed()) return this.replayLater();
     if (mismatch) return this.reportMissing(mismatch.id, mismatch.reason);
     const hasFailed = ending && "error" in ending;
     const turn = hasFailed ? undefined : execution.takeTurn();
@@ -248,6 +249,23 @@ export class Driver implements Runner {
     }
     const sending = this.reportDiscarded() ?? this.send();
     return sending ?? (ending ? (this.reportUnread() ?? this.finish(ending)) : this.wait());
+  }
+
+  /** Tries once in case a cache was cold, and for longer if other tasks hold a limiter's permits. */
+  private mayReplayUndisturbed(): boolean {
+    if (this.running.size > 0 || this.host.signal.aborted) return false;
+    const isShared = sharing.has(this.definition) && this.waitedMs < UNORDERED_MS_MAX;
+    return isShared || this.execution.replayOnce("delayed calls");
+  }
+
+  /** The random delay lets the replays that compete for permits take turns. */
+  private async replayLater(): Promise<void> {
+    const { execution } = this;
+    execution.discard();
+    unwind(execution);
+    relieve(execution, false);
+    await this.idle(Math.random() * Math.max(STALL_MS / 4, this.waitedMs / 4));
+    return this.restart();
   }
 
   /** Returns a call that the code has not made, although another build has. */

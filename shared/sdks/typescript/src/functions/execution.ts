@@ -97,8 +97,8 @@ export class Execution implements Scope {
   /** Whether the function itself has sensitive values. */
   isSensitive = false;
   ending: Ending | undefined;
-  /** Set if this code cannot replay a recorded call exactly. */
-  mismatch: { id: string; reason: Error | undefined } | undefined;
+  /** Set if this code cannot replay a recorded call exactly, or only not while it `isDelayed`. */
+  mismatch: { id: string; reason: Error | undefined; isDelayed: boolean } | undefined;
   /** The number of turns so far, and the call whose entry has started the current one, if any. */
   turns = 0;
   cause: string | undefined;
@@ -392,8 +392,8 @@ export class Execution implements Scope {
   }
 
   /** Leaves the function to the builds that can replay a recorded call. */
-  reportMismatch(id: string, reason?: Error): void {
-    this.mismatch ??= { id, reason };
+  reportMismatch(id: string, reason?: Error, isDelayed = false): void {
+    this.mismatch ??= { id, reason, isDelayed };
     this.onProgress();
   }
 
