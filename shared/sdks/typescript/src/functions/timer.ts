@@ -11,7 +11,6 @@ const REAL_MS_MAX = 2 ** 31 - 1;
 
 /** The part of a runtime's timer that the code can use. */
 export interface Handle {
-  hasRef(): boolean;
   unref(): unknown;
   refresh(): unknown;
 }
@@ -38,6 +37,8 @@ export class Timer {
   private isCleared = false;
   /** Whether the task has let go of the real timer, so that it keeps no process alive. */
   private isDetached = false;
+  /** `hasRef()` cannot tell, because on Bun it is false once the real timer has fired. */
+  private isReferenced = true;
   private readonly context = new AsyncResource("standfast.timer");
 
   constructor(
@@ -57,7 +58,14 @@ export class Timer {
         return handle;
       },
     });
+    const referencing = (change: () => unknown, isReferenced: boolean) =>
+      method(() => {
+        this.isReferenced = isReferenced;
+        change.call(handle);
+      });
     this.handle = Object.defineProperties(handle, {
+      ref: referencing(handle.ref, true),
+      unref: referencing(handle.unref, false),
       close: method(() => this.clear()),
       [Symbol.dispose]: method(() => this.clear()),
       refresh: method(() => this.isCleared || [refresh(), owner.onRefreshed(this)]),
@@ -67,7 +75,7 @@ export class Timer {
 
   /** By `unref`, a library says that nothing waits for its housekeeping. */
   get isBackground(): boolean {
-    return !this.isDetached && !this.handle.hasRef();
+    return !this.isDetached && !this.isReferenced;
   }
 
   run(): void {
@@ -75,7 +83,7 @@ export class Timer {
   }
 
   detach(): void {
-    this.isDetached ||= this.handle.hasRef();
+    this.isDetached ||= this.isReferenced;
     this.handle.unref();
   }
 

@@ -45,6 +45,9 @@ export class Pipe {
 
   private constructor(private readonly binary: string) {
     this.child = spawn(binary, ["test-server"], { env: serverEnvironment() });
+    // Only an open request keeps this process alive, or the output that explains an exit.
+    this.setPipes("unref");
+    this.child.on("exit", () => this.setPipes("ref"));
     this.child.on("error", (cause) => this.fail(notFound(binary, cause)));
     this.child.on("close", (code, signal) => this.fail(this.exitError(code ?? signal)));
     this.child.stdin.on("error", () => {}); // `close` follows, and knows why.
@@ -57,17 +60,15 @@ export class Pipe {
   send(namespace: string, { method, path, headers, body }: Request): Promise<Reply> {
     if (this.failure) return Promise.reject(this.failure);
     const reply = Promise.withResolvers<Reply>();
-    if (this.pending.push(reply) === 1) this.setHandles("ref");
+    if (this.pending.push(reply) === 1) this.child.ref();
     const head = JSON.stringify({ namespace, method, path, headers, length: body?.length ?? 0 });
     this.child.stdin.write(Buffer.concat([Buffer.from(`${head}\n`), ...(body ? [body] : [])]));
     return reply.promise;
   }
 
-  /** Only an open request keeps this process alive. */
-  private setHandles(mode: "ref" | "unref"): void {
-    const { child } = this;
-    for (const handle of [child, child.stdin, child.stdout, child.stderr])
-      (handle as Socket)[mode]();
+  /** Bun's stdin lacks these methods, and its other pipes cannot be released a second time. */
+  private setPipes(mode: "ref" | "unref"): void {
+    for (const pipe of this.child.stdio) (pipe as Partial<Socket>)[mode]?.();
   }
 
   private receive(chunk: Buffer): void {
@@ -94,7 +95,7 @@ export class Pipe {
       const { length } = this.head;
       if (data.length < length) return data;
       this.pending.shift()?.resolve({ ...this.head, body: data.subarray(0, length) });
-      if (this.pending.length === 0) this.setHandles("unref");
+      if (this.pending.length === 0) this.child.unref();
       this.head = undefined;
       data = data.subarray(length);
     }
