@@ -11,13 +11,19 @@ from typing import Any
 from harness import PATIENCE_SECONDS, ServerTest, until
 from standfast import (
     ApiError,
+    App,
     AsyncAttempt,
     Attempt,
     NotSent,
+    Permanent,
     RateLimited,
     TaskCancelled,
     TaskHandle,
 )
+from standfast.testing import run_task
+
+
+class CardDeclined(NotSent, Permanent): ...
 
 
 class DeclaredEffects(ServerTest):
@@ -78,6 +84,24 @@ class DeclaredEffects(ServerTest):
         self.work(refused)
         self.assertEqual(self.start(refused).result(PATIENCE_SECONDS), 3)
         self.assertEqual(self.blocked(self.start(refused, "x")).reason, "permanent")
+
+    def test_a_task_catches_a_permanent_refusal(self) -> None:
+        app = App()
+
+        @app.step(effect="irreversible")
+        async def charge() -> None:
+            raise CardDeclined("no funds")
+
+        @app.task
+        async def checkout() -> str:
+            try:
+                await charge()
+            except CardDeclined:
+                return "declined"
+            return "paid"
+
+        run = run_task(checkout)
+        self.assertEqual((run.output, len(run.steps), run.effects), ("declined", 1, []))
 
     def test_a_handler_that_records_its_own_effects_runs_again(self) -> None:
         sent: list[str] = []

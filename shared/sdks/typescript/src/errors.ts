@@ -360,6 +360,8 @@ export class RateLimited extends Error {
  */
 export class NotSent extends Error {
   override name = "NotSent";
+  /** Set it in a subclass, such as that of a declined card, to fail the step like `Permanent`. */
+  declare readonly isPermanent?: boolean;
 
   constructor(
     message = "not sent",

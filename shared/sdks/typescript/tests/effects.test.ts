@@ -2,7 +2,15 @@
 
 import { once } from "node:events";
 import { expect, test, vi } from "vitest";
-import { NotSent, RateLimited, TaskCancelled, type TaskHandle } from "../src/index.js";
+import {
+  App,
+  NotSent,
+  RateLimited,
+  registerCodec,
+  TaskCancelled,
+  type TaskHandle,
+} from "../src/index.js";
+import { runTask } from "../src/testing.js";
 import { type CallListener, HandlerCall } from "../src/worker/handler-call.js";
 import { gate, Rig, until } from "./rig.js";
 
@@ -60,6 +68,24 @@ test("a handler that sent nothing is retried", async () => {
     refused: (_, attempt) => (errors.length > 0 ? Promise.reject(errors.pop()) : attempt.number),
   });
   expect(await rig.client.start("refused", {}, DECLARED).result()).toBe(3);
+});
+
+test("a task catches a permanent refusal of its effect", async () => {
+  class Declined extends NotSent {
+    override readonly isPermanent = true;
+  }
+  registerCodec(
+    Declined,
+    (error) => error.message,
+    (message) => new Declined(message, true),
+  );
+  const app = new App();
+  const charge = app.step("charge", () => Promise.reject(new Declined("no funds", true)), {
+    effect: "irreversible",
+  });
+  const checkout = () => charge().catch((error) => error instanceof Declined);
+  const run = await runTask(app.task("checkout", checkout));
+  expect([run.output, run.calls.length, run.effects]).toEqual([true, 1, []]);
 });
 
 test("a handler that records its own effects runs again", async () => {

@@ -3,7 +3,7 @@
 import { randomBytes, randomFillSync, randomInt, randomUUID } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
 import { expect, test } from "vitest";
-import { App, runStep, sleep, timeout, waitForSignal } from "../src/index.js";
+import { App, runStep, sleep, sleepUntil, timeout, waitForSignal } from "../src/index.js";
 import { crashAtEveryBoundary, ReplayMismatch, replay, runTask } from "../src/testing.js";
 import { FunctionRig } from "./function-rig.js";
 
@@ -27,6 +27,11 @@ const draws = () => [
   randomBytes(16).toString("hex"),
   randomInt(2 ** 47),
 ];
+
+test("sleepUntil takes a Temporal value", async () => {
+  const job = taskOf(() => sleepUntil(Temporal.Now.zonedDateTimeISO("UTC").add({ days: 1 })));
+  expect((await runTask(job)).elapsedMs).toBe(86_400_000);
+});
 
 test("a replay sees the same values, but another task and a rewind draw new ones", async () => {
   const app = rig.app();

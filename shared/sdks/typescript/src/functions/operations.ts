@@ -39,10 +39,13 @@ export function sleep(duration: Duration, options: Cancellable = {}): Promise<vo
   });
 }
 
-/** Waits until a point in time, without occupying a worker. */
-export function sleepUntil(time: Date | string | number, options: Cancellable = {}): Promise<void> {
+/** Waits until a point in time, such as a `Temporal.Instant`, without occupying a worker. */
+export function sleepUntil(
+  time: Date | string | number | { readonly epochMilliseconds: number },
+  options: Cancellable = {},
+): Promise<void> {
   return durable("sleepUntil", () => {
-    const until = new Date(time);
+    const until = new Date(Object(time).epochMilliseconds ?? time);
     return timer({ until: new Snapshot(until, "time") }, until.getTime(), options);
   });
 }

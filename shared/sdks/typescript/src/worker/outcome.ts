@@ -129,6 +129,7 @@ function asNotSent(value: unknown): NotSent | undefined {
 
 function classOf(value: unknown, type: string): Schemas["FailureClass"] {
   if (value instanceof Permanent) return "permanent";
+  if (value instanceof NotSent && value.isPermanent) return "permanent";
   if (value instanceof RateLimited) return "rate_limited";
   if (value instanceof AttemptEnded) return "cancelled";
   return type === "TimeoutError" ? "timeout" : "retryable";
