@@ -1,7 +1,7 @@
 // The sources of random values. In task code, they all draw from the task's generator.
 
 import crypto from "node:crypto";
-import { misuse } from "../context.js";
+import { misuse, runOutsideTask } from "../context.js";
 import type { Generator } from "../generator.js";
 import type { Replacement } from "./install.js";
 
@@ -38,7 +38,8 @@ function drawing(
     if (!generator) return original(...given);
     const callback = typeof given.at(-1) === "function" ? given.at(-1) : undefined;
     const args = callback ? given.slice(0, -1) : given;
-    if (args.length > 0) original(...args); // It validates them.
+    // This validates them. On Deno it calls `getRandomValues`, which task code may not.
+    if (args.length > 0) runOutsideTask(() => original(...args));
     const value = draw(generator, args);
     return callback ? queueMicrotask(() => callback(null, value)) : value;
   };
