@@ -1,38 +1,93 @@
-// One worker on Node.js, Bun and Deno.
+// The shared scenarios and a real worker on Bun and Deno, in one process each.
 
 import { spawn } from "node:child_process";
-import { resolve } from "node:path";
-import { expect, onTestFinished, test } from "vitest";
+import { once } from "node:events";
+import { join, resolve } from "node:path";
+import { createInterface } from "node:readline";
+import { pathToFileURL } from "node:url";
+import { build, type Plugin } from "esbuild";
+import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { FunctionRig } from "./function-rig.js";
-import { until } from "./rig.js";
+import { checkKitRun } from "./scenario-checks.js";
+import { PORTABLE } from "./scenario-kit.js";
+import type { Json } from "./scenarios.js";
 
+const SCENARIOS_MS = 600_000;
 const rig = new FunctionRig();
+const program = () => join(rig.server.folder, "portable.mjs");
 
-test.each([
-  ["node", [process.execPath]],
-  ["bun", [resolve("node_modules/.bin/bun"), "--no-install"]],
-  ["deno", [resolve("node_modules/.bin/deno"), "run", "--allow-all", "--no-lock"]],
-])("%s runs steps, approvals, signals, timers and children", async (queue, [file, ...args]) => {
-  const { url, token, folder } = rig.server;
-  const quiet = { DENO_NO_UPDATE_CHECK: "1", DO_NOT_TRACK: "1", DENO_DIR: folder };
-  const env = { ...process.env, ...quiet, STANDFAST_URL: url, STANDFAST_TOKEN: token, APP: queue };
-  const program = resolve("tests/programs/portable.mjs");
-  const worker = spawn(file as string, [...args, program], { env, detached: true });
-  let log = "";
-  worker.stderr.on("data", (bytes) => {
-    log += bytes;
+/** Loads the SDK from `dist`, as an application would. */
+const builtSdk: Plugin = {
+  name: "built SDK",
+  setup: ({ onResolve }) =>
+    onResolve({ filter: /^standfast$|\/src\// }, ({ path }) => ({
+      path: resolve("dist", path.split("/src/")[1] ?? "index.js"),
+      external: true,
+    })),
+};
+
+beforeAll(async () => {
+  await build({
+    entryPoints: ["tests/programs/portable.mjs"],
+    outfile: program(),
+    bundle: true,
+    platform: "node",
+    format: "esm",
+    define: { "import.meta.url": JSON.stringify(pathToFileURL("tests/scenarios.ts")) },
+    plugins: [builtSdk],
   });
-  onTestFinished(() => void process.kill(-(worker.pid as number), "SIGKILL"));
-  await until(() => log.includes("is serving") || worker.exitCode !== null);
-  expect(worker.exitCode, log).toBeNull();
+});
 
-  const task = await rig.client.startFunction("order", {}, { queue });
-  await rig.answer(task.id, "pay-1", "approve");
-  await rig.suspended(task.id, "signal.go-1");
-  await task.signal("go", "sent");
-  expect(await rig.result(task)).toEqual([["late", "late", "Expired"], 4, "sent", true]);
+describe.each([
+  ["bun", ["--no-install"]],
+  ["deno", ["run", "--allow-all", "--no-lock", "--node-modules-dir=manual"]],
+])("%s", (queue, args) => {
+  let runs: Json;
+  let stop: (() => void) | undefined;
 
-  const closure = rig.client.startFunction("closure", {}, { queue }).result();
-  if (queue === "node") expect(await closure).toBe("ran");
-  else await expect(closure).rejects.toThrow("this runtime cannot read closures");
+  beforeAll(async () => {
+    const { url, token, folder } = rig.server;
+    const quiet = { DENO_NO_UPDATE_CHECK: "1", DO_NOT_TRACK: "1", DENO_DIR: folder };
+    const env = {
+      ...process.env,
+      ...quiet,
+      STANDFAST_URL: url,
+      STANDFAST_TOKEN: token,
+      APP: queue,
+    };
+    const worker = spawn(resolve("node_modules/.bin", queue), [...args, program()], {
+      env,
+      detached: true,
+    });
+    stop = () => worker.exitCode ?? process.kill(-(worker.pid as number), "SIGKILL");
+    let log = "";
+    const serving = new Promise<void>((resolve, reject) => {
+      worker.on("close", () => reject(new Error(`${queue} exited:\n${log}`)));
+      worker.stderr.on("data", (bytes) => {
+        log += bytes;
+        if (log.includes("is serving")) resolve();
+      });
+    });
+    const [[line]] = await Promise.all([once(createInterface(worker.stdout), "line"), serving]);
+    runs = JSON.parse(line);
+  }, SCENARIOS_MS);
+  afterAll(() => stop?.());
+
+  for (const it of PORTABLE) {
+    test(it.name, () => {
+      expect(runs[it.name].error).toBeUndefined();
+      checkKitRun(it.expect, runs[it.name]);
+    });
+  }
+
+  test("a worker replays the clock, random values and native timers", async () => {
+    const task = await rig.client.startFunction("order", {}, { queue });
+    await rig.answer(task.id, "pay-1", "approve");
+    expect(await rig.result(task)).toEqual([["late", "late", "Expired"], true]);
+  });
+
+  test("a closure is refused", async () => {
+    const task = rig.client.startFunction("closure", {}, { queue });
+    await expect(task.result()).rejects.toThrow("this runtime cannot read closures");
+  });
 });

@@ -2,67 +2,14 @@
 
 import { beforeAll, describe, expect, test } from "vitest";
 import type { Schemas, TaskHandle } from "../src/index.js";
-import { after, crashAtEveryBoundary, replay, runTask, TaskStuck } from "../src/testing.js";
+import { replay } from "../src/testing.js";
 import { Rig, until } from "./rig.js";
-import { FILE, HANGING, Interpreter, type Json } from "./scenarios.js";
-
-const SCENARIOS = FILE.scenarios.map((it, number): Json => ({ ...it, task: `scenario${number}` }));
-/** A crash test reruns the task twice for each call. */
-const CRASHED_CALLS_MAX = 20;
-
-/** Compares what is known of an outcome. */
-function check({ refused = "^$", ...expected }: Json, ran: string[], outcome: Json = {}): void {
-  const { entries = [], cleanupErrors = [] } = outcome;
-  const counts: Record<string, number> = {};
-  for (const item of ran) counts[item] = (counts[item] ?? 0) + 1;
-  const journal = Object.fromEntries(entries.map((it: Json) => [it.step, it.status]));
-  const found: Json = { ...outcome, journal };
-  const known = Object.entries({ status: "completed", ...expected }).filter(([it]) => it in found);
-  expect(found).toMatchObject(Object.fromEntries(known));
-  if (expected.ran) expect(Array.isArray(expected.ran) ? ran : counts).toEqual(expected.ran);
-  expect(cleanupErrors.join("")).toMatch(new RegExp(refused));
-}
-
-function script(events: Json[]): Json {
-  // Slow fakes are stopped without taking real time.
-  const fakes = Object.fromEntries(HANGING.map((name) => [name, after("1d", () => null)]));
-  const all: Json = { approvals: {}, signals: {}, inputs: [], fakes, check: false };
-  const add = (table: Json, key: string, item: unknown) => {
-    table[key] = [...(table[key] ?? []), item];
-  };
-  let minutes = 0;
-  for (const { approve, modify, reject, respond, signal, cancel, value, ...rest } of events) {
-    if (rest.when || rest.after) minutes++;
-    if (approve) add(all.approvals, approve, "approve");
-    if (modify) add(all.approvals, modify, { modify: { value, padded: false, padding: "" } });
-    if (reject) add(all.approvals, reject, { reject: value });
-    if (respond) add(all, "inputs", value);
-    if (signal) add(all.signals, signal, after(`${minutes}m`, value));
-    if (cancel) all.cancel = { after: `${minutes}m`, mode: cancel };
-  }
-  return all;
-}
+import { check, checkKitRun } from "./scenario-checks.js";
+import { IN_KIT, runInKit } from "./scenario-kit.js";
+import { Interpreter, type Json, SCENARIOS } from "./scenarios.js";
 
 describe("in the kit", () => {
-  for (const scenario of SCENARIOS.filter((it) => !it.server_only)) {
-    const { name, options = {}, events = [], expect: expected } = scenario;
-    test(name, async () => {
-      const code = new Interpreter();
-      const [task, input] = [code.define(scenario.task, options), { program: scenario.do }];
-      const running = runTask(task, input, script(events));
-      if (expected.hold) {
-        await expect(running).rejects.toThrow(TaskStuck);
-        await expect(running).rejects.toThrow(`(${expected.hold})`);
-        return check(expected, code.ran);
-      }
-      const { journal, cost, ...run } = await running;
-      check(expected, code.ran, { ...run, entries: journal.entries, cost: cost.usd ?? 0 });
-      const { status, output } = run;
-      if (status === "completed") expect(await replay(task, journal)).toEqual({ status, output });
-      if (journal.entries.length > CRASHED_CALLS_MAX) return;
-      await crashAtEveryBoundary(task, input, script(events));
-    });
-  }
+  for (const it of IN_KIT) test(it.name, async () => checkKitRun(it.expect, await runInKit(it)));
 });
 
 describe("on a server", () => {

@@ -8,9 +8,10 @@ import { durationMs } from "../src/values/duration.js";
 // biome-ignore lint/suspicious/noExplicitAny: scenarios.md describes the fields
 export type Json = Record<string, any>;
 
-export const FILE: { steps: Record<string, Json>; scenarios: Json[] } = JSON.parse(
+const FILE: { steps: Record<string, Json>; scenarios: Json[] } = JSON.parse(
   readFileSync(new URL("../../vectors/scenarios.json", import.meta.url), "utf8"),
 );
+export const SCENARIOS = FILE.scenarios.map((it, n): Json => ({ ...it, task: `scenario${n}` }));
 export const HANGING = ["hang", "talk"];
 const PADDING = "x".repeat(300);
 

@@ -1,24 +1,32 @@
-// A worker that runs on every supported runtime.
+// Prints the results of the shared scenarios, and then serves as a worker.
 
+import nodeCrypto, { randomUUID } from "node:crypto";
 import timers from "node:timers/promises";
+import { inspect } from "node:util";
 import { App, runStep, timeout, waitForSignal } from "standfast";
+import { PORTABLE, runInKit } from "../scenario-kit.js";
+
+// Crashes take most of the time, and completed tasks are replayed without them too.
+const crashes = process.env.STANDFAST_TEST_LONG === "1";
+const runs = {};
+for (const it of PORTABLE) {
+  runs[it.name] = await runInKit(it, { crashes }).catch((error) => ({ error: inspect(error) }));
+}
+console.log(JSON.stringify(runs));
 
 const app = new App({ name: process.env.APP });
 const pay = app.step("pay", (order) => order, { approval: true, effect: "irreversible" });
-const double = app.step("double", (n) => 2 * n);
-const child = app.task("child", ({ n }) => double(n));
 const after = (ms) => new Promise((resolve) => setTimeout(resolve, ms, "late"));
 
 app.task("order", async () => {
-  const draw = () => [Date.now(), Math.random(), crypto.randomUUID()];
-  const order = draw();
+  const order = [Date.now(), Math.random(), crypto.randomUUID(), randomUUID()];
+  order.push(nodeCrypto.randomBytes(8).toString("hex"), nodeCrypto.randomInt(1e9));
   const waits = [
     await Promise.race([waitForSignal("never"), after(200)]),
     await Promise.race([waitForSignal("never"), timers.setTimeout(200, "late")]),
     await timeout(1, () => waitForSignal("never")).catch((error) => error.name),
   ];
-  const paid = await pay(order);
-  return [waits, await child({ n: 2 }), await waitForSignal("go"), String(paid) === String(order)];
+  return [waits, String(await pay(order)) === String(order)];
 });
 
 app.task("closure", () => runStep("own", () => "ran"));
