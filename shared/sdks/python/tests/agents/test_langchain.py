@@ -128,6 +128,32 @@ def test_an_interrupt_holds_no_worker_and_repeats_no_effect(world: World) -> Non
     assert (world.finish(handle), paid) == ("red", [1])
 
 
+@pytest.mark.parametrize("interrupts", ["ask", "return"])
+def test_a_finished_tool_leaves_the_answers_of_its_subgraph(world: World, interrupts: Any) -> None:
+    inner = graph_of(Notes, lambda _: {"notes": [interrupt("Colour?")]})
+
+    def delegate() -> Any:
+        """Asks through a subgraph."""
+        return inner.invoke({"notes": []})["notes"][0]
+
+    def ask() -> Any:
+        """Asks the customer."""
+        return interrupt("Size?")
+
+    async def run(prompt: str) -> None:
+        agent = agent_of(world, delegate, ask, checkpointer=InMemorySaver(), interrupts=interrupts)
+        state, answers = await agent.ainvoke({"messages": prompt}, THREAD), ["red", "large"]
+        while "__interrupt__" in state:
+            state = await agent.ainvoke(Command(resume=answers.pop(0)), THREAD)
+        seen.append([it.text for it in state["messages"] if it.type == "tool"])
+
+    seen: list[list[str]] = []
+    task, prompt = world.task(run), world.model.script([("delegate", {})], [("ask", {})], "Done")
+    inputs = ["red", "large"] if interrupts == "ask" else []
+    replay(task, run_task(task, {"prompt": prompt}, inputs=inputs).journal)
+    assert seen == [["red", "large"]] * 2
+
+
 def paying(paid: list[int]) -> Any:
     @tool
     def refund(cents: int) -> str:

@@ -37,3 +37,5 @@ class Since:
     CLOSURE_CHANGES = 5
     #: The functions that a model calls to end a run or hand it off are steps.
     MODEL_CALLBACKS = 5
+    #: Pydantic AI's toolset functions run in the task's code, rather than in a step.
+    TOOLSET_CHOICES = 5

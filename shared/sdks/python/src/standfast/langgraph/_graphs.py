@@ -12,6 +12,7 @@ from typing import Any
 
 from langchain_core.runnables import ensure_config
 from langgraph.checkpoint.base import BaseCheckpointSaver
+from langgraph.errors import GraphInterrupt
 from langgraph.runtime import Runtime
 from langgraph.types import Command, StateUpdate
 
@@ -29,7 +30,7 @@ from ._messages import MessageIds, message_keys
 from ._nodes import Node
 from ._restarts import Histories
 from ._resumes import REPEAT
-from ._runs import GraphRun, Settings, graph_runs, place_of, recordings
+from ._runs import OF_SUBGRAPH, GraphRun, Settings, graph_runs, place_of, recordings
 from ._scopes import active, can_call, drive, finished, on_task, refuse, stop
 from ._subgraphs import note_subgraph
 from ._tools import refuse_lost_options
@@ -182,6 +183,8 @@ class _Invocation:
         except Exception as error:
             if transcript:
                 transcript.error = error
+            if isinstance(error, GraphInterrupt):
+                vars(error)[OF_SUBGRAPH] = True
             raise
         finally:
             release()

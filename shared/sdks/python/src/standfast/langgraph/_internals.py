@@ -9,6 +9,7 @@ from importlib.metadata import version
 from typing import Any
 
 from langchain_core.language_models import BaseChatModel
+from langgraph.config import get_config
 from langgraph.func import entrypoint
 from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode
@@ -26,6 +27,13 @@ def require(is_unchanged: object, part: str) -> None:
             f"langgraph {version('langgraph')} with langchain-core {version('langchain-core')} has "
             f"changed {part}, which Standfast needs; upgrade `standfast`, or pin earlier versions"
         )
+
+
+def use_up_unaddressed_answer() -> None:
+    """Does what a skipped subgraph has done with an answer that names no interrupt, if any."""
+    pads = [it for it in get_config()["configurable"].values() if hasattr(it, "get_null_resume")]
+    require(pads, "the scratchpad of a node")
+    pads[0].get_null_resume(True)
 
 
 @functools.cache

@@ -21,6 +21,9 @@ from ._resumes import Resume
 from ._scopes import Scope, active
 from ._transcripts import AgentTranscript
 
+OF_SUBGRAPH = "_standfast_of_subgraph"
+"""Marks an interrupt that has left a graph. Its answer goes to that graph, not to the caller."""
+
 
 @dataclass(frozen=True)
 class Settings:
@@ -55,8 +58,9 @@ class GraphRun(Scope):
         self.streams_subgraphs = False
         #: False if a replay may skip the run, together with the node or tool that started it.
         self.is_replayed = not any(recordings())
-        #: How often each tool call has been interrupted.
+        #: How often each tool call has interrupted itself, and those whose subgraph is paused.
         self.interruptions: Counter[str] = Counter()
+        self.paused_callers: set[str] = set()
         #: The tool calls whose reviews have shown only their arguments.
         self.bare_reviews: list[tuple[str, Json]] = []
         #: True once the guard against plain graphs has recognized one of its nodes.

@@ -30,8 +30,9 @@ from ..errors import CodecError, UsageError
 from ..types import Json
 from ._callbacks import Covered, covered
 from ._covers import copied, may_return_command, schema_of
+from ._internals import use_up_unaddressed_answer
 from ._reviews import approved_values
-from ._runs import check_options, graph_runs, tool_steps
+from ._runs import OF_SUBGRAPH, check_options, graph_runs, tool_steps
 from ._scopes import can_call, drive, finished, on_task, refuse, repeated, stop
 from ._units import Unit
 from ._values import pack, shown
@@ -202,11 +203,17 @@ class _ToolCall:
         key = repr([node, self.id, unit.name, unit.args])
         try:
             result = await unit.run(is_sync)
-        except GraphInterrupt:
-            run.interruptions[key] += 1
+        except GraphInterrupt as error:
+            if OF_SUBGRAPH in vars(error):
+                run.paused_callers.add(key)
+            else:
+                run.interruptions[key] += 1
             raise
         for _ in range(run.interruptions[key] if not unit.has_run else 0):
             interrupt(None)  # Uses up its answers, which the next tool would get otherwise.
+        if key in run.paused_callers and not unit.has_run:
+            use_up_unaddressed_answer()
+        run.paused_callers.discard(key)
         return result
 
     def _arguments(self) -> tuple[Json, Json]:

@@ -39,6 +39,7 @@ from .._agents.runs import ToolCall, admitted, check_model_options, inside, kept
 from .._agents.transcripts import ToPrompt
 from .._functions.context import execution_for
 from .._functions.execution import Execution
+from .._functions.versions import Since
 from .._worker.state import current
 from ..durable import sleep
 from ..errors import CodecError, UsageError
@@ -54,7 +55,6 @@ from ._relay import RELAY_ID, Relay, approved_context, refuse_nested_call, relay
 from ._runs import AgentRun, date_requests, end_run, new_run_id, run_of
 from ._tools import approved_args, executing, shown_args
 from ._toolsets import (
-    CHOICES_SINCE,
     Choice,
     Choosing,
     Fixed,
@@ -153,7 +153,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
                 return leaf
             kind = "mcp" if is_mcp(leaf) else "toolset"
             id = str(leaf.id) if registered is leaf else f"{kind}.{next(numbers)}"
-            is_old = execution_for(id).runtime < CHOICES_SINCE
+            is_old = execution_for(id).runtime < Since.TOOLSET_CHOICES
             if is_old or not isinstance(leaf, DynamicToolset):
                 return self._register_late(leaf, id)
             choice = Choice(leaf)

@@ -14,9 +14,6 @@ from pydantic_ai.agent import AbstractAgent, WrapperAgent
 from pydantic_ai.models import Model
 from pydantic_ai.toolsets import DynamicToolset
 
-CHOICES_SINCE = 5
-"""The first version of the replay rules under which toolset functions run in the task's code."""
-
 
 class Registration(WrapperAgent[Any, Any]):
     """The view of an agent that the capability binds to."""
