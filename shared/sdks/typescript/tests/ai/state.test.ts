@@ -79,7 +79,7 @@ test("a rewind keeps the change of an effect, and undo gets the bare result", as
   const task = await rig.start(async () => waitForSignal(`at${await run()}`), {}, app);
   await rig.suspended(task.id, "signal.at80-1");
   const { entries } = await rig.client.journal(task.id);
-  const edits = [{ at: ["(context)"], set: [["price", 80]] }];
+  const edits = [{ at: ["(context)"], was: expect.any(String), set: [["price", 80]] }];
   expect(annotationsOf(entries[1]?.output)).toEqual({ changes: { edits } });
   await rig.rewind(task.id, { to: "model-1" });
   await until(() => requests.length === 4);
