@@ -108,7 +108,8 @@ def test_a_change_in_place_fails_the_first_run(world: World) -> None:
             await both.wait()
 
         for tools in ([rename], [assign], [extend, wait]):
-            with pytest.raises(StepFailed, match="changed in place"):
-                await asyncio.gather(*(use(it.__name__, tables, it) for it in tools))
+            calls = (use(it.__name__, tables, it) for it in tools)
+            error, *_ = await asyncio.gather(*calls, return_exceptions=True)
+            assert isinstance(error, StepFailed) and "changed in place" in str(error)
 
     run_task(world.task(run), {"prompt": ""})
