@@ -11,6 +11,7 @@ from decimal import Decimal
 from typing import Any
 
 import pydantic_ai as ai
+import pytest
 from fastmcp import FastMCP
 from pydantic_ai import RunContext
 from pydantic_ai.capabilities import AbstractCapability, Capability, HandleDeferredToolCalls, Hooks
@@ -19,6 +20,7 @@ from pydantic_ai.toolsets import DynamicToolset
 from pydantic_ai.ui import StateDeps
 
 from differential import Env, Suite
+from frameworks import pydantic_model
 from pydantic_cases import (
     LOOKUP,
     Cart,
@@ -36,6 +38,8 @@ from pydantic_cases import (
 from scripted_model import results
 from standfast import now, run_step
 from standfast.pydantic_ai import Durability
+from standfast.testing import run_task
+from world import World
 
 setup_module = warm_up
 suite = Suite()
@@ -359,3 +363,26 @@ def test_an_agent_without_the_capability_asks_for_approvals() -> None:
 
 def test_sub_agents_without_the_capability_are_charged() -> None:
     assert suite.comparison("delegation").killed.spent["usd"] == 0.0021  # Six calls.
+
+
+@pytest.mark.parametrize("is_dynamic", [False, True])
+def test_a_server_that_is_down_at_first_keeps_its_tools(world: World, is_dynamic: bool) -> None:
+    outages = [ConnectionError("not yet")]
+
+    class Starting(MCPToolset[Any]):
+        async def __aenter__(self) -> Any:
+            if outages:
+                raise outages.pop()
+            return await super().__aenter__()
+
+    server = FastMCP("shop")
+    server.tool(lambda: "found", name="lookup")
+    tools: Any = Starting(server)
+    toolsets = [DynamicToolset[Any](lambda _: tools, per_run_step=False) if is_dynamic else tools]
+    shop = ai.Agent(pydantic_model(world.model.url), toolsets=toolsets, capabilities=[Durability()])
+
+    async def ask(prompt: str) -> str:
+        return (await shop.run(prompt)).output
+
+    prompt = world.model.script([("lookup", {})], results)
+    assert (run_task(world.task(ask), {"prompt": prompt}).output, outages) == ("found", [])

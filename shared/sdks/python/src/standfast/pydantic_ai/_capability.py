@@ -57,8 +57,8 @@ from ._tools import approved_args, executing, shown_args
 from ._toolsets import (
     Choice,
     Choosing,
-    Fixed,
     Registration,
+    StandIn,
     is_mcp,
     labelled,
     lists_with_io,
@@ -168,7 +168,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
             self._backend.servers.add(id)
         else:
             leaf = DeferralCheck(leaf)
-        dynamic = DynamicToolset[Any](Fixed(leaf), per_run_step=False, id=id)
+        dynamic = StandIn(leaf, id)
         assert self.agent
         parts: list[Any] = []
         super().for_agent(Registration(self.agent, [dynamic])).apply(parts.append)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import copy
+import functools
 import inspect
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -41,6 +42,31 @@ class Fixed:
 
     def __call__(self, ctx: Any) -> AbstractToolset[Any]:
         return self.toolset
+
+
+class StandIn(DynamicToolset[Any]):
+    """Lets Pydantic AI record a toolset that was not registered with its agent."""
+
+    def __init__(self, toolset: AbstractToolset[Any], id: str) -> None:
+        super().__init__(Fixed(toolset), per_run_step=False, id=id)
+
+    async def for_run(self, ctx: RunContext[Any]) -> AbstractToolset[Any]:
+        resolve = functools.partial(super().for_run, ctx)
+        return _Reconnecting(await resolve(), resolve)
+
+
+@dataclass
+class _Reconnecting(WrapperToolset[Any]):
+    """A dynamic toolset that fails to connect forgets its tools, so a retry resolves it again."""
+
+    resolve: Callable[[], Awaitable[AbstractToolset[Any]]]
+    was_entered: bool = False
+
+    async def __aenter__(self) -> Any:
+        if self.was_entered:
+            self.wrapped = await self.resolve()
+        self.was_entered = True
+        return await super().__aenter__()
 
 
 class Choice:
