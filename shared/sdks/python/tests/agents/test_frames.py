@@ -109,7 +109,7 @@ def test_a_change_in_place_fails_the_first_run(world: World) -> None:
 
         for tools in ([rename], [assign], [extend, wait]):
             calls = (use(it.__name__, tables, it) for it in tools)
-            error, *_ = await asyncio.gather(*calls, return_exceptions=True)
+            error = (await asyncio.gather(*calls, return_exceptions=True))[0]
             assert isinstance(error, StepFailed) and "changed in place" in str(error)
 
     run_task(world.task(run), {"prompt": ""})
