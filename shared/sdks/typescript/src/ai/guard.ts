@@ -8,6 +8,7 @@ import { shared } from "../copies.js";
 import { activeAttempt, activeTask, misuse } from "../functions/context.js";
 import { LOCAL_TASK } from "../functions/direct-calls.js";
 import type { Execution } from "../functions/execution.js";
+import { SINCE } from "../functions/versions.js";
 import { delegateOf } from "./delegate.js";
 import type { CallContext, Request } from "./provider-types.js";
 import type { ToolCall } from "./tool-call.js";
@@ -138,8 +139,21 @@ export function noteModelCall(execution: Execution, { prompt, tools = [] }: Requ
 /** Returns an error if the current step of the AI SDK has not called a wrapped model. */
 export function checkModel(execution: Execution): Error | undefined {
   const { openSteps, earlierCalls } = watchOf(execution);
-  if (execution.modelCalls > earlierCalls || execution.wasPassed) return undefined;
-  return openSteps > 0 ? misuse(unwrappedModel("a model")) : undefined;
+  if (execution.modelCalls > earlierCalls || openSteps === 0) return undefined;
+  const reason = explainSkipped(execution, "a model");
+  return execution.wasPassed ? undefined : misuse(reason);
+}
+
+/**
+ * Returns the advice for a reply without a step. In a replay, it also becomes the reason of the
+ * mismatch: middleware around a durable model, such as a cache, has skipped a recorded call.
+ */
+function explainSkipped(execution: Execution, model: string): string {
+  const reason = unwrappedModel(model);
+  const [call] = execution.expected;
+  const isChecked = execution.runtime >= SINCE.durableReplies && !execution.cleanup;
+  if (call && isChecked) execution.reportMismatch(call, misuse(reason));
+  return reason;
 }
 
 function watchOf(execution: Execution): Watch {
@@ -187,7 +201,7 @@ function startStep(watch: Watch): undefined {
 function checkStep(watch: Watch, { model, content = [] }: StepEvent): string | undefined {
   watch.openSteps = Math.max(0, watch.openSteps - 1);
   if (watch.execution.modelCalls === watch.earlierCalls) {
-    return unwrappedModel(`${model?.provider}/${model?.modelId}`);
+    return explainSkipped(watch.execution, `${model?.provider}/${model?.modelId}`);
   }
   watch.earlierCalls++;
   for (const { type, isAutomatic, toolCall } of content) {

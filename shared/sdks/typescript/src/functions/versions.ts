@@ -28,4 +28,6 @@ export const SINCE = {
    * classes have type tags, and other instances are refused. Before, all of these became JSON.
    */
   typedResults: 4,
+  /** Every reply of a model has come from a step. Before, a task could get past one that had not. */
+  durableReplies: 4,
 } as const;
