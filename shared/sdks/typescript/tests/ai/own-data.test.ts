@@ -128,6 +128,25 @@ describe.each(Object.entries(FORMS))("a %s", (_, form) => {
     expect((await runTask(await define(() => unrecorded(create()), change))).output).toBe(1);
   });
 
+  test.each<[string, Change]>([
+    ["a field", (it) => Object.assign(it, { metrics })],
+    ["a new object", (it) => Object.assign(it, { all: new Set([{ metrics }]) })],
+  ])("is refused for putting a module's object into %s", async (_, change) => {
+    const task = await define(() => ({ price: 1 }), change);
+    await expect(runTask(task)).rejects.toThrow("the object of a module's variable");
+  });
+
+  test("keeps the identity of a module's object that the task's data has", async () => {
+    const task = await define(
+      () => ({ metrics }),
+      (it) => Object.assign(it, { chosen: metrics }),
+      (it) => it.chosen === metrics,
+    );
+    const { output, journal } = await runTask(task);
+    expect(output).toBe(true);
+    expect(await replay(task, journal)).toMatchObject({ output: true });
+  });
+
   test("may count its calls in a module, and open a connection", async () => {
     const before = [metrics.calls, served];
     const task = await define(

@@ -59,6 +59,8 @@ export interface WriterOptions {
   /** The objects that the reader has too. */
   known?: Inventory;
   isData(value: object): boolean;
+  /** Whether a copy cannot stand in for an object, because a module's variable holds it too. */
+  isOuterValue?(value: object): boolean;
 }
 
 export class GraphWriter {
@@ -102,6 +104,12 @@ export class GraphWriter {
   private object(value: object, old: unknown): number {
     const from = this.options.known?.pathOf(value);
     const node: Node = from ? { from } : this.typeOf(value);
+    if (!from && !temporalTypeOf(value) && this.options.isOuterValue?.(value)) {
+      throw new Unrecordable(
+        "contains the object of a module's variable, and a replay would get a copy; store " +
+          "structuredClone(object) or a key, or assign the object in the task's own code",
+      );
+    }
     const [index] = this.add(node);
     this.indexes.set(value, index);
     if (!from && node.type !== PACKED) Object.assign(node, this.content(value, old));

@@ -10,6 +10,8 @@ import { isObject, kindOf } from "./kinds.js";
 const excluded = shared("unrecorded", () => new WeakSet<object>());
 /** By object, the only run that has reached it, or else `null`. */
 const owners = shared("data owners", () => new WeakMap<object, symbol | null>());
+/** The values of the variables outside tasks. Unlike `owners`, it does not grow with a second run. */
+const outerValues = shared("outer values", () => new WeakSet<object>());
 
 /**
  * Marks an object that is never stored, such as a client, a cache or a holder of secrets. An
@@ -39,8 +41,15 @@ export function isData(value: object): boolean {
   return !("~standard" in value || "specificationVersion" in value);
 }
 
+/** Notes the value of a variable that no run of a task has declared. */
 export function markShared(value: unknown): void {
-  if (isObject(value)) owners.set(value, null);
+  if (!isObject(value)) return;
+  owners.set(value, null);
+  outerValues.add(value);
+}
+
+export function isOuterValue(value: object): boolean {
+  return outerValues.has(value);
 }
 
 export function isShared(value: unknown): boolean {

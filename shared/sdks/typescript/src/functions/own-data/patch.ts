@@ -6,7 +6,7 @@ import type { Classes } from "./classes.js";
 import { GraphReader, GraphWriter, type Node, type StoredEdit, Unrecordable } from "./graph.js";
 import { describePath, type Inventory, type Path } from "./inventory.js";
 import { difference, type Edit, type Entries, entriesOf, isEmpty, isObject } from "./kinds.js";
-import { isConnection, isData } from "./ownership.js";
+import { isConnection, isData, isOuterValue } from "./ownership.js";
 
 export interface Patch {
   /** `was` is the `baseOf` the edit, and `refused` says why it could not be stored. */
@@ -26,7 +26,7 @@ export interface Patch {
 
 /** Compares the objects of an inventory with their contents now. */
 export function writePatch(before: Inventory, classes: Classes): Patch {
-  const writer = new GraphWriter({ classes, known: before, isData });
+  const writer = new GraphWriter({ classes, known: before, isData, isOuterValue });
   const edits: Patch["edits"] = [];
   for (const [object, old] of before.contents) {
     const edit = withoutConnections(difference(old, entriesOf(object)), old, before);
