@@ -7,6 +7,7 @@ import {
   App,
   continueAsNew,
   currentAttempt,
+  directly,
   inTask,
   type Middleware,
   Permanent,
@@ -166,7 +167,7 @@ test("console output has the task's ID, reaches its log, and is not repeated", a
   const task = await job.start();
   await rig.suspended(task.id, "signal.go-1");
   console.log("host %d", 1);
-  await work();
+  await directly(work);
   await task.signal("go");
   await rig.result(task);
   const label = `[${task.id}/main]`;

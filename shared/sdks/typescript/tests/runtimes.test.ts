@@ -1,6 +1,6 @@
 // The shared scenarios and a real worker on Bun and Deno, in one process each.
 
-import { spawn } from "node:child_process";
+import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
@@ -38,9 +38,21 @@ beforeAll(async () => {
   });
 });
 
+test("Deno runs no task without the preload", () => {
+  const code = `import { App } from "standfast";
+    const app = new App(); app.task("job", () => 1); app.worker();`;
+  const env = { ...process.env, DENO_NO_UPDATE_CHECK: "1", DENO_DIR: rig.server.folder };
+  const args = ["eval", "--no-lock", "--node-modules-dir=manual", code];
+  const { stderr } = spawnSync(resolve("node_modules/.bin/deno"), args, { env, timeout: 60_000 });
+  expect(String(stderr)).toContain("--preload npm:standfast/deno");
+});
+
 describe.each([
   ["bun", ["--no-install"]],
-  ["deno", ["run", "--allow-all", "--no-lock", "--node-modules-dir=manual"]],
+  [
+    "deno",
+    ["run", "--allow-all", "--no-lock", "--node-modules-dir=manual", "--preload=./dist/deno.js"],
+  ],
 ])("%s", (queue, args) => {
   let runs: Json;
   let stop: (() => void) | undefined;
@@ -84,6 +96,12 @@ describe.each([
     const task = await rig.client.startFunction("order", {}, { queue });
     await rig.answer(task.id, "pay-1", "approve");
     expect(await rig.result(task)).toEqual([["late", "late", "Expired"], true]);
+  });
+
+  test("named imports of timers are durable, and that of `randomFillSync` is refused", async () => {
+    expect(await rig.result(rig.client.startFunction("named", {}, { queue }))).toBe(true);
+    const task = rig.client.startFunction("fill", {}, { queue });
+    await expect(task.result()).rejects.toThrow("randomFillSync() was called in a task's own code");
   });
 
   test("a closure is refused", async () => {

@@ -3,6 +3,8 @@
 import { isDeepStrictEqual } from "node:util";
 import { outputOf } from "../client/waiting.js";
 import type { Registry } from "../functions/definitions.js";
+import { noteTaskWorker } from "../functions/direct-calls.js";
+import { checkNamedImports } from "../functions/globals/named-imports.js";
 import type { Schemas } from "../types.js";
 import { durationMs } from "../values/duration.js";
 import { COUNTED, fromMicros } from "../worker/costs.js";
@@ -30,6 +32,7 @@ export class Run {
     registry: Registry,
     private readonly script: Script,
   ) {
+    checkNamedImports();
     this.worker = new TestWorker(world, registry, script);
   }
 
@@ -41,9 +44,14 @@ export class Run {
     const { after, mode = "halt" } = typeof cancel === "object" ? cancel : { after: cancel };
     if (after !== undefined)
       timeline.at(startedAt + durationMs(after), () => this.stop(root, mode));
-    for (;;) {
-      const ending = await this.advance(root);
-      if (ending) return this.read(ending);
+    const release = noteTaskWorker(this.worker);
+    try {
+      for (;;) {
+        const ending = await this.advance(root);
+        if (ending) return this.read(ending);
+      }
+    } finally {
+      release();
     }
   }
 

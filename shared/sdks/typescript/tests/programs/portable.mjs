@@ -1,7 +1,8 @@
 // Prints the results of the shared scenarios, and then serves as a worker.
 
-import nodeCrypto, { randomUUID } from "node:crypto";
-import timers from "node:timers/promises";
+import nodeCrypto, { randomFillSync, randomInt, randomUUID } from "node:crypto";
+import { setTimeout as namedTimeout } from "node:timers";
+import timers, { setTimeout as delay } from "node:timers/promises";
 import { inspect } from "node:util";
 import { App, runStep, timeout, waitForSignal } from "standfast";
 import { PORTABLE, runInKit } from "../scenario-kit.js";
@@ -20,7 +21,7 @@ const after = (ms) => new Promise((resolve) => setTimeout(resolve, ms, "late"));
 
 app.task("order", async () => {
   const order = [Date.now(), Math.random(), crypto.randomUUID(), randomUUID()];
-  order.push(nodeCrypto.randomBytes(8).toString("hex"), nodeCrypto.randomInt(1e9));
+  order.push(nodeCrypto.randomBytes(8).toString("hex"), nodeCrypto.randomInt(1e9), randomInt(1e9));
   const waits = [
     await Promise.race([waitForSignal("never"), after(200)]),
     await Promise.race([waitForSignal("never"), timers.setTimeout(200, "late")]),
@@ -28,6 +29,16 @@ app.task("order", async () => {
   ];
   return [waits, String(await pay(order)) === String(order)];
 });
+
+app.task("named", async () => {
+  const start = Date.now();
+  await delay(100);
+  await new Promise((resolve) => namedTimeout(resolve, 100));
+  // Only durable timers move the task's clock.
+  return Date.now() - start >= 200;
+});
+
+app.task("fill", () => randomFillSync(Buffer.alloc(4)));
 
 app.task("closure", () => runStep("own", () => "ran"));
 

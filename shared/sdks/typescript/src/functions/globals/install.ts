@@ -41,6 +41,11 @@ export function replaceGlobals(): void {
   if (hasChanged) syncBuiltinESMExports();
 }
 
+/** Returns the names of an object's functions that are replaced. */
+export function replacedIn(object: object): string[] {
+  return ALL.filter(({ owner }) => owner() === object).map(({ name }) => name);
+}
+
 /** A proxy keeps the function's name and properties, such as the hook of `util.promisify`. */
 function forTasks(original: Callable, { inTask }: Replacement): Callable {
   return new Proxy(original, {
