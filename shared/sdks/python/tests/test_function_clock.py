@@ -16,6 +16,7 @@ import uuid
 from collections.abc import Awaitable, Callable
 from datetime import date, datetime, timezone
 from importlib import import_module
+from operator import attrgetter
 from typing import Any
 from unittest import mock
 from uuid import UUID, uuid1, uuid4
@@ -77,6 +78,10 @@ async def outcome(form: int, deadline: float, call: Callable[[], Awaitable[Any]]
     return "in time"
 
 
+NUMPY_FUNCTIONS = attrgetter("rand", "sample", "normal", "seed")(import_module("numpy.random"))
+"""Taken before any task has run, as `from numpy.random import rand` does."""
+
+
 class Stamped(BaseModel):
     """Holds its factories from before the first task."""
 
@@ -127,11 +132,14 @@ class Values(FunctionTest):
 
     def test_numpys_shared_generator_repeats_too(self) -> None:
         numpy, pandas, seen = import_module("numpy"), import_module("pandas"), []
+        shared = numpy.random.mtrand._rand  # SciPy and scikit-learn draw from it.
+        rand, sample, normal, seed = NUMPY_FUNCTIONS
 
         @self.app.task
         async def job() -> None:
             seen.append([numpy.random.randn(), *pandas.Series(range(10**4)).sample(3)])
-            numpy.random.seed(1)
+            seen[-1] += [rand(), sample(), *normal(size=2), shared.rand()]
+            seed(1)
             await sf.sleep("1h")
             self.assertEqual(numpy.random.rand(), numpy.random.RandomState(1).rand())
 
@@ -139,7 +147,7 @@ class Values(FunctionTest):
         replay(job, run_task(job).journal)
         self.assertEqual(seen[0], seen[-1])
         self.assertEqual(numpy.random.rand(), numpy.random.RandomState(2).rand())
-        self.assertIs(pickle.loads(pickle.dumps(numpy.random.rand)), numpy.random.rand)
+        self.assertLess(pickle.loads(pickle.dumps(rand))(), 1)
 
     def test_the_time_is_that_of_the_last_entry_or_timer(self) -> None:
         start = datetime(2031, 5, 6, tzinfo=timezone.utc)

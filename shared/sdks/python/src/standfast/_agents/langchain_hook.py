@@ -6,7 +6,6 @@ import contextlib
 import functools
 import re
 import sys
-import uuid
 import weakref
 from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
@@ -14,9 +13,9 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 from .._extras import install_command
-from .._functions.clock import task_clock
 from .._functions.execution import Execution
-from .._functions.redirects import Hook, redirect
+from .._functions.random_hooks import in_task, uuid7
+from .._functions.redirects import redirect
 from .._functions.versions import Since
 from .._own_data.objects import instance_attributes
 from .._worker.handoffs import owner
@@ -47,22 +46,13 @@ _chats: weakref.WeakValueDictionary[Any, StepUsage] = weakref.WeakValueDictionar
 def cover_langchain() -> None:
     after_import("langchain_core.tracers.context", _add_guard)  # Every run imports it.
     after_import("langchain_core.embeddings.embeddings", _watch_embeddings)
-    after_import("langchain_core.utils.uuid", lambda it: redirect(it.uuid7, _replayed_uuid7))
+    after_import("langchain_core.utils.uuid", _cover_uuid7)
 
 
-def _replayed_uuid7(real: Hook) -> Hook:
+def _cover_uuid7(module: ModuleType) -> None:
     """LangChain's guides name threads with this function, whose generator is native code."""
-
-    def uuid7(nanoseconds: int | None = None) -> Any:
-        if not (clock := task_clock()):
-            return real(nanoseconds)
-        millis = clock.read() // 1000 if nanoseconds is None else nanoseconds // 1_000_000
-        count = clock.count("langchain uuid7") % (1 << 26)  # Keeps IDs of one time in order.
-        high = millis << 16 | 0x7000 | count >> 14
-        low = (0x8000 | count & 0x3FFF).to_bytes(2, "big") + clock.draw("langchain uuid7 bits", 6)
-        return uuid.UUID(bytes=high.to_bytes(8, "big") + low)
-
-    return uuid7
+    make = functools.partial(uuid7, kind="langchain uuid7")  # Run IDs must not shift `uuid.uuid7`.
+    redirect(module.uuid7, functools.partial(in_task, make))
 
 
 def fail_task(execution: Execution, error: Exception) -> None:

@@ -10,12 +10,12 @@ import functools
 import importlib
 import os
 import random
-import sys
 import uuid
 from typing import Any
 
-from .clock import Clock, task_clock
-from .redirects import Hook, redirect
+from .._agents.imports import after_import
+from .clock import Clock, task_clock, unrecorded
+from .redirects import Hook, redirect, redirect_methods
 
 _FLOAT_BITS = 53
 _SEED_BITS = 256
@@ -26,42 +26,41 @@ _FUNCTIONS: dict[str, Any] = {"urandom": os.urandom, **vars(random), **vars(uuid
 """Taken at import, because a test may have replaced some by the time that a task runs."""
 
 
+@functools.cache
 def cover_randomness() -> None:
     _cover_standard_library()
-    if "numpy" in sys.modules:
-        _cover_numpy(importlib.import_module("numpy.random"))
+    after_import("numpy", _cover_numpy)
 
 
-@functools.cache
 def _cover_standard_library() -> None:
     shared = _FUNCTIONS["_inst"]  # The functions of `random` are its methods.
     shared.__class__ = _SharedRandom
     redirect(_FUNCTIONS["random"], lambda _: shared.random)
     redirect(_FUNCTIONS["getrandbits"], lambda _: shared.getrandbits)
     redirect(_FUNCTIONS["urandom"], _urandom)
-    for name, make in (("uuid1", _uuid1), ("uuid6", _uuid6), ("uuid7", _uuid7)):
+    for name, make in (("uuid1", _uuid1), ("uuid6", _uuid6), ("uuid7", uuid7)):
         if name in _FUNCTIONS:  # They read the host's address, or the process's previous value.
-            redirect(_FUNCTIONS[name], functools.partial(_in_task, make))
+            redirect(_FUNCTIONS[name], functools.partial(in_task, make))
     _seed_new_generators()
 
 
-@functools.cache
-def _cover_numpy(module: Any) -> None:
-    """Its functions are the methods of a shared generator, which pandas' `sample` uses too."""
+def _cover_numpy(_: object) -> None:
+    """Its functions are the methods of a shared generator, which pandas and SciPy use too."""
+    with unrecorded():  # The import seeds that generator, and a task's code may be importing it.
+        module = importlib.import_module("numpy.random")
 
-    def drawing(name: str, real: Hook) -> Hook:
-        def hook(*args: Any, **kwargs: Any) -> Any:
+    def drawing(real: Hook) -> Hook:
+        @functools.wraps(real)
+        def hook(shared: Any, /, *args: Any, **kwargs: Any) -> Any:
             if not (clock := task_clock()):
-                return real(*args, **kwargs)
+                return real(shared, *args, **kwargs)
             clock.numpy = clock.numpy or module.RandomState(list(clock.draw("numpy", 32)))
-            return getattr(clock.numpy, name)(*args, **kwargs)
+            return real(clock.numpy, *args, **kwargs)
 
-        functools.update_wrapper(hook, real)
-        hook.__module__, hook.__qualname__ = module.__name__, name  # For pickle.
         return hook
 
-    for name in vars(module).keys() & set(module.mtrand.__all__) & vars(module.RandomState).keys():
-        setattr(module, name, drawing(name, getattr(module, name)))
+    methods = {k: v for k, v in vars(module.RandomState).items() if not k.startswith("_")}
+    redirect_methods(module.mtrand._rand, {k: drawing(v) for k, v in methods.items()})
 
 
 def _bits(clock: Clock, kind: str, count: int) -> int:
@@ -147,7 +146,7 @@ def _urandom(real: Hook) -> Hook:
     return urandom
 
 
-def _in_task(make: Hook, real: Hook) -> Hook:
+def in_task(make: Hook, real: Hook) -> Hook:
     def hook(*args: Any, **kwargs: Any) -> Any:
         return make(clock, *args, **kwargs) if (clock := task_clock()) else real(*args, **kwargs)
 
@@ -168,10 +167,10 @@ def _uuid6(clock: Clock, node: int | None = None, clock_seq: int | None = None) 
     return uuid.UUID(int=high << 64 | source.int & (1 << 64) - 1, version=6)
 
 
-def _uuid7(clock: Clock) -> uuid.UUID:
+def uuid7(clock: Clock, nanoseconds: int | None = None, *, kind: str = "uuid7") -> uuid.UUID:
     """A counter of 22 bits after the time keeps the IDs between two entries in order."""
-    count = clock.count("uuid7") % (1 << 22)
-    high = clock.read() // 1000 << 16 | count >> 10
-    return uuid.UUID(
-        int=high << 64 | (count & 0x3FF) << 52 | _bits(clock, "uuid7 bits", 52), version=7
-    )
+    millis = clock.read() // 1000 if nanoseconds is None else nanoseconds // 1_000_000
+    count = clock.count(kind) % (1 << 22)
+    high = millis << 16 | 0x7000 | count >> 10  # Before Python 3.14, `UUID` refuses `version=7`.
+    low = (0x800 | count & 0x3FF) << 52 | _bits(clock, f"{kind} bits", 52)
+    return uuid.UUID(int=high << 64 | low)

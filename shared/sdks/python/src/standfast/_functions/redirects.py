@@ -14,7 +14,7 @@ import functools
 import gc
 import sys
 from collections.abc import Callable, Iterator
-from types import BuiltinFunctionType, FunctionType, ModuleType
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from ..errors import UsageError
@@ -50,7 +50,11 @@ def _fields_of(function: BuiltinFunctionType) -> Any:
             fields = layout.from_address(id(function) + header)
             if fields[1] == id(function.__self__):
                 return fields
-    raise UsageError(
+    raise _unknown_layout()
+
+
+def _unknown_layout() -> UsageError:
+    return UsageError(
         f"this release of Standfast cannot replay the clock on {sys.implementation.name} "
         f"{sys.version.split()[0]}; upgrade Standfast, or run the worker on an earlier CPython"
     )
@@ -90,7 +94,7 @@ def _redirect_builtin(function: BuiltinFunctionType, wrap: Callable[[Hook], Hook
     # With a module as its `__self__`, a function keeps its name, and can be pickled.
     target = type("Hook", (ModuleType,), {"__call__": staticmethod(wrap(original))})("standfast")
     flags, call = _METH_VARARGS, "PyObject_CallObject"
-    if isinstance(owner, type):
+    if not isinstance(owner, ModuleType):
         flags, call = flags | _METH_KEYWORDS, "PyObject_Call"
     old, address = _PyMethodDef.from_address(fields[0]), ctypes.pythonapi[call]
     definition = _PyMethodDef(old.name, ctypes.cast(address, ctypes.c_void_p), flags, old.doc)
@@ -129,7 +133,32 @@ def redirect_class_methods(hooks: dict[tuple[type, str], Hook]) -> None:
         _replace_class_method(cls, name, hook)
 
 
-def _referrers(targets: list[type]) -> list[Any]:
+def redirect_methods(instance: Any, hooks: dict[str, Hook]) -> None:
+    """Replaces methods of one native object, also where they are already bound to it."""
+    base = type(instance)
+    members = {"__slots__": (), "__module__": base.__module__, **hooks}
+    own = type(base.__name__, (base,), members)
+    for method in _referrers([instance]):
+        if type(method) in (MethodType, BuiltinFunctionType) and method.__self__ is instance:
+            if not (hook := hooks.get(method.__name__)):
+                continue
+            if type(method) is MethodType:
+                _repoint(method, object.__basicsize__, method.__func__, hook)
+            else:
+                redirect(method, functools.partial(lambda it, _: it, MethodType(hook, instance)))
+    _repoint(instance, object.__basicsize__ - ctypes.sizeof(ctypes.c_void_p), base, own)
+
+
+def _repoint(holder: object, offset: int, old: object, new: object) -> None:
+    """Assigns a read-only field. The old value stays alive, as another thread may be using it."""
+    field = ctypes.c_void_p.from_address(id(holder) + offset)
+    if sys.implementation.name != "cpython" or field.value != id(old):
+        raise _unknown_layout()
+    _api("Py_IncRef", None, ctypes.py_object)(new)
+    field.value = id(new)
+
+
+def _referrers(targets: list[Any]) -> list[Any]:
     if not gc.get_freeze_count():
         return gc.get_referrers(*targets)
     gc.unfreeze()  # A server that forks has hidden its modules from the collector.
