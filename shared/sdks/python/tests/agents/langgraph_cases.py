@@ -262,12 +262,13 @@ def recursion_limit(kit: Kit) -> Any:
 def functional_api(kit: Kit) -> Any:
     model = kit.model()
 
+    @kit.functions.task  # type: ignore[untyped-decorator]
     def write(topic: str) -> Any:
         kit.env.effect(text := model.invoke(topic).text)
         return text
 
     def workflow(topics: list[str]) -> Any:
-        drafts = [kit.functions.task(write)(topic) for topic in topics]
+        drafts = [write(topic) for topic in topics]
         return {"drafts": [it.result() for it in drafts], "colour": interrupt("First?")}
 
     graph = kit.functions.entrypoint(InMemorySaver())(workflow)

@@ -39,3 +39,5 @@ class Since:
     MODEL_CALLBACKS = 5
     #: Pydantic AI's toolset functions run in the task's code, rather than in a step.
     TOOLSET_CHOICES = 5
+    #: The input of a LangGraph node or `@task` is compared like a step's arguments.
+    NODE_INPUTS = 5

@@ -36,7 +36,7 @@ def create_agent(
 ) -> CompiledStateGraph[Any, Any, Any, Any]:
     """LangChain's `create_agent`, whose model calls and tool calls in a task are steps.
 
-    It also takes `model_step`, `tool_steps`, `interrupts`, `to_prompt` and `auxiliary`.
+    It also takes `model_step`, `tool_steps`, `interrupts`, `editable`, `to_prompt` and `auxiliary`.
     """
     settings = take_settings(kwargs)
     if any(isinstance(tool, (Step, Task)) for tool in tools or ()):

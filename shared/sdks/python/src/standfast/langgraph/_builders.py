@@ -24,6 +24,7 @@ from langgraph.typing import ContextT, InputT, OutputT, StateT
 from .._agents import langchain_hook
 from .._agents.covers import Copy
 from .._agents.runs import check_model_options
+from .._functions.versions import Since
 from ..types import Json
 from ._callbacks import subclass, task_names
 from ._covers import copied, is_config
@@ -36,9 +37,10 @@ from ._models import durable_models
 from ._nodes import Node, Role, unit_of
 from ._restarts import starting
 from ._runs import Settings, check_options, recordings
-from ._scopes import can_call, drive, finished, refuse
+from ._scopes import active, can_call, drive, finished, refuse
 from ._subgraphs import register
 from ._tools import durable_tool, refuse_lost_options
+from ._values import digests, value_digest
 
 T = TypeVar("T")
 
@@ -48,7 +50,7 @@ langchain_hook.durable_embedding = durable_embedding
 def durable(target: T, /, **options: Any) -> T:
     """Returns a copy of a chat model, tool or compiled graph whose calls in a task are steps.
 
-    A model or tool takes step options. A graph takes `model_step`, `tool_steps` and `interrupts`.
+    A model or tool takes step options. A graph takes the options of `StateGraph.compile`.
     """
     check_internals()
     if isinstance(target, Pregel):
@@ -74,7 +76,7 @@ class StateGraph(langgraph.graph.StateGraph[StateT, ContextT, InputT, OutputT]):
     def compile(
         self, *args: Any, **kwargs: Any
     ) -> CompiledStateGraph[StateT, ContextT, InputT, OutputT]:
-        """Also takes `model_step`, `tool_steps` and `interrupts`."""
+        """Also takes `model_step`, `tool_steps`, `interrupts` and `editable`."""
         settings = take_settings(kwargs)
         return durable(super().compile(*args, **kwargs), **settings)
 
@@ -91,7 +93,7 @@ def create_react_agent(model: Any, tools: Any, **kwargs: Any) -> Any:
 
 
 class entrypoint(langgraph.func.entrypoint[ContextT]):
-    """LangGraph's `entrypoint`. It also takes `model_step`, `tool_steps` and `interrupts`."""
+    """LangGraph's `entrypoint`. It also takes the options of `StateGraph.compile`."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._settings = take_settings(kwargs)
@@ -110,6 +112,8 @@ def task(function: Any = None, /, *, step: Json | None = None, **kwargs: Any) ->
     check_options(f"task {name}", options)
     task_names.add(name)
     source = function if can_call() else None
+    if "durable" not in options:
+        _refuse_hidden_input(name, function)
 
     async def run(*args: Any, **named: Any) -> Any:
         if not can_call():
@@ -130,10 +134,25 @@ def task(function: Any = None, /, *, step: Json | None = None, **kwargs: Any) ->
         with watching(get_config()) as config, starting(name, config):
             unit = unit_of(name, call, given, is_sync, config, options)
             unit.source, unit.function = source, function
+            unit.digests = digests(given, value_digest) if unit.args is None else None
             return await unit.run(is_sync)
 
     wrapper: Any = (lambda *args, **named: drive(run(*args, **named))) if is_sync else run
     return langgraph.func.task(functools.wraps(function)(wrapper), **kwargs)
+
+
+def _refuse_hidden_input(name: str, function: Any) -> None:
+    """A graph's code sees real random values, so those that reach a `@task` must be compared."""
+    scope = active.get()
+    if not (scope and can_call() and scope.execution.runtime >= Since.NODE_INPUTS):
+        return
+    is_plain = inspect.isfunction(function)
+    if not is_plain or function.__closure__ or function.__defaults__ or function.__kwdefaults__:
+        refuse(
+            f"`@task` was applied to {name} inside a running graph, so a replay could give it "
+            "other captured variables or defaults; apply `@task` outside the graph, and pass the "
+            "graph's values as arguments"
+        )
 
 
 def _is_injected(name: str, argument: Any) -> bool:

@@ -25,7 +25,7 @@ from ._runs import check_options, graph_runs, place_of
 from ._scopes import can_call, drive, finished, on_task, repeated
 from ._tools import is_guarded, refuse_lost_options, sensitive_fields
 from ._units import Unit
-from ._values import shown
+from ._values import digests, shown
 
 
 class Role(enum.Enum):
@@ -122,6 +122,9 @@ class Node(Runnable[Any, Any]):
         unit.updates_state = unit.has_effect  # A receipt is rarely the update.
         unit.function = self._function if is_blocking else self._async_function
         unit.is_step = self._role is not Role.ROUTER
+        if unit.is_step and unit.args is None and "durable" not in self._options:
+            superstep = config["metadata"]["langgraph_step"]
+            unit.digests = digests(state, functools.partial(graph_runs()[0].digest_at, superstep))
         return await unit.run(is_sync)
 
 

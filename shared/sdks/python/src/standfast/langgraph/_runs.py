@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 from collections import Counter, deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
@@ -20,6 +21,7 @@ from ..types import Json
 from ._resumes import Resume
 from ._scopes import Scope, active
 from ._transcripts import AgentTranscript
+from ._values import value_digest
 
 OF_SUBGRAPH = "_standfast_of_subgraph"
 """Marks an interrupt that has left a graph. Its answer goes to that graph, not to the caller."""
@@ -32,9 +34,11 @@ class Settings:
     interrupts: Literal["ask", "return"] = "ask"
     to_prompt: ToPrompt | None = None
     auxiliary: bool = False
+    editable: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         check_model_options("model calls", self.model_step)
+        check_options("a graph", {"editable": self.editable})
         for name, options in self.tool_steps.items():
             check_options(f"tool {name}", options)
         if self.interrupts not in ("ask", "return"):
@@ -68,6 +72,18 @@ class GraphRun(Scope):
         #: The checkpoint IDs that a replay has yet to repeat, and the thread's new ones by run.
         self.saved_ids: deque[str] = deque()
         self.unsaved_ids: dict[str, list[str]] = {}
+        self._superstep: object = None
+        self._digests: dict[int, tuple[Any, str]] = {}
+        self._digesting = threading.Lock()
+
+    def digest_at(self, superstep: object, value: Any) -> str:
+        """Parallel nodes share one digest of a value, because each may change it in place."""
+        with self._digesting:
+            if superstep != self._superstep:
+                self._superstep, self._digests = superstep, {}
+            if id(value) not in self._digests:
+                self._digests[id(value)] = value, value_digest(value)
+            return self._digests[id(value)][1]
 
 
 class Recording(Scope):

@@ -29,6 +29,7 @@ from .._codec.markers import mark, unmark
 from .._functions.context import execution_for
 from .._functions.identity import canonical, token
 from .._functions.steps import effect_of, guards, needs_approval, step_fields
+from .._functions.versions import Since
 from .._functions.waits import Wait
 from .._own_data.recordings import state_of
 from .._worker.log_capture import mute_while
@@ -69,6 +70,8 @@ class Unit:
     #: The step's input, and the JSON Schema of a tool's.
     args: Any = None
     schema: Callable[[], Json | None] = lambda: None
+    #: Takes the place of `args` in a step that stores none, so that a replay compares its input.
+    digests: Json | None = None
     #: The part of the graph's state that the code can read and change.
     state: Any = None
     #: The application's function or tool, whose changes to the task's variables are recorded.
@@ -137,6 +140,8 @@ class _UnitCall:
         self._has_effect = unit.has_effect()
         self._resumes = [it.resume for it in graph_runs() if it.resume and self._has_effect]
         self._namespaces = [*enclosing_graphs()]
+        runs = graph_runs() if unit.digests is not None else ()
+        self._editable = [name for run in runs for name in run.settings.editable]
         #: How the code has ended in this process, and the stored form of that.
         self.returned: Returned | None = None
         self.stored: Any = None
@@ -217,9 +222,12 @@ class _UnitCall:
 
     async def _step(self, slot: Slot, uses: str) -> Any:
         unit = self._unit
-        call = inline(uses, slot.id if unit.args is None else unit.args, unit.args, self._fields)
+        args = unit.args
+        if args is None and self._execution.runtime >= Since.NODE_INPUTS:
+            args = unit.digests
+        call = inline(uses, slot.id if args is None else args, args, self._fields)
         call.is_interruptible = unit.options.get("interruptible", False)
-        call.editable = unit.options.get("editable", ())
+        call.editable = unit.options.get("editable", self._editable)
         execution, context = self._execution, self._context
         is_approved = needs_approval(call.step) or unit.reviewed is not None
         if is_approved or self._has_effect:
@@ -238,7 +246,7 @@ class _UnitCall:
         async def body(args: Any) -> Any:
             if self._covers:
                 self._copy = self._covers.for_attempt(is_approved=is_approved)
-            return await self._attempt(slot.id, args)
+            return await self._attempt(slot.id, None if unit.args is None else args)
 
         async def attempt(recorded: Body, args: Any) -> Any:
             for resume in self._resumes:
@@ -292,7 +300,7 @@ class _UnitCall:
         unit, own = self._unit, self._copy
         context = own.of(self._context) if own else self._context
         scope = self._scope = Recording(self._execution, owner, unit.source, context)
-        scope.is_atomic = bool(self._unit.options.keys() - {"approval"})
+        scope.is_atomic = bool(self._unit.options.keys() - {"approval", "editable"})
         if own:  # For `get_runtime` and `get_config`.
             config = copied(var_child_runnable_config.get(), own)
             scope.context.run(var_child_runnable_config.set, config)

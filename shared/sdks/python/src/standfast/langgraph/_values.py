@@ -6,10 +6,13 @@ whole history stores only what it has added.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
+import json
 import math
 import operator
+from collections.abc import Callable
 from typing import Any
 
 from langchain_core import messages
@@ -18,7 +21,10 @@ from langgraph.types import Command, Overwrite, Send
 
 from .._agents.results import pack_result, unpack_result
 from .._codec import encode
+from .._codec.annotations import is_record
 from .._codec.markers import MARKER
+from .._codec.records import fields_of
+from .._functions.identity import digest
 from .._own_data.objects import Reader, Writer
 from .._own_data.snapshots import Snapshot, follow, load_edit
 from ..errors import CodecError
@@ -169,3 +175,36 @@ def shown(value: Any) -> Any:
     elif type(value) in (list, tuple):
         return [shown(item) for item in value]
     return encode(value, "value", lossy=True)
+
+
+def digests(input: Any, digest_of: Callable[[Any], str]) -> Json:
+    """Stands in for a node's input, so that the journal does not hold the state at every step."""
+    fields = fields_of(input) if is_record(type(input)) else input
+    named = fields.items() if isinstance(fields, dict) else [("input", input)]
+    return {str(name): digest_of(item) for name, item in named}
+
+
+def value_digest(value: Any) -> str:
+    return f"digest:{digest(json.dumps(_compared(value, ()), sort_keys=True).encode())}"
+
+
+def _compared(value: Any, parents: tuple[int, ...]) -> Any:
+    """Omits message IDs, which may be random, and live objects, which each process creates anew."""
+    if value is None or type(value) in (str, int, float, bool):
+        return value
+    if id(value) in parents:
+        return None
+    part = functools.partial(_compared, parents=(*parents, id(value)))
+    if isinstance(value, messages.BaseMessage):
+        return shown(value)
+    if isinstance(value, (list, tuple)):
+        return list(map(part, value))
+    if isinstance(value, dict):
+        return {json.dumps(part(key)): part(item) for key, item in value.items()}
+    if is_record(type(value)):
+        return part(fields_of(value))
+    with contextlib.suppress(CodecError):
+        return encode(value, "value")
+    with contextlib.suppress(CodecError):
+        return pack_result(value)
+    return None
