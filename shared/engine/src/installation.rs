@@ -22,6 +22,9 @@ pub(crate) const FIELD: &str = "installation";
 /// The record's content while an export or import writes the store. No release can start on it.
 const INCOMPLETE_COPY: &[u8] = b"incomplete copy";
 
+/// The first format in which every job has a ledger.
+const LEDGER_FORMAT: u32 = 28;
+
 /// An installation's identity and storage format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Installation {
@@ -34,6 +37,9 @@ pub struct Installation {
     /// The first partition that its [`migration`] has yet to cover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     migrating_from: Option<u8>,
+    /// Whether that migration has to build the ledgers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_ledgers: bool,
 }
 
 impl Installation {
@@ -48,10 +54,19 @@ impl Installation {
             let stored = identity(engine.store()).await?;
             let new = match stored.as_ref().map(|it| check(&it.bytes)).transpose()? {
                 Some(found) if found.format == FORMAT => return Ok(Some(found)),
-                Some(found) => Self { format: FORMAT, migrating_from: Some(0), ..found },
+                Some(found) => {
+                    let lacks_ledgers = found.lacks_ledgers || found.format < LEDGER_FORMAT;
+                    Self { format: FORMAT, migrating_from: Some(0), lacks_ledgers, ..found }
+                }
                 None => {
                     let id = hex::encode(engine.random());
-                    Self { format: FORMAT, partitions: PARTITIONS, id, migrating_from: None }
+                    Self {
+                        format: FORMAT,
+                        partitions: PARTITIONS,
+                        id,
+                        migrating_from: None,
+                        lacks_ledgers: false,
+                    }
                 }
             };
             let commit = new.commit(engine, stored.map(|it| it.version));

@@ -70,8 +70,8 @@ impl Question {
     pub fn related_effects_note(&self) -> Option<String> {
         (!self.related_effects.is_empty()).then(|| {
             format!(
-                "{}. An earlier call may have sent a similar request, and the code did not \
-                 receive its result. Check it first: a different request can be sent in addition",
+                "{}. An earlier call may have sent this request or one that it replaces, and the \
+                 code has no result of it. It is not sent again without a decision",
                 self.related_effects.join(", ")
             )
         })

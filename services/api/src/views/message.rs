@@ -81,7 +81,9 @@ pub(crate) fn explain_turn(records: &TaskRecords, found: &ConversationDetails) -
         turn.number, view.name, view.key
     ))];
     if turn.is_unsaved {
-        lines.push("the state was not saved, so repeats of its effects are held".to_owned());
+        lines.push(
+            "the state was not saved, so a repeat of its effects takes their receipts".to_owned(),
+        );
     }
     if let Some((by, _)) = &records.header.lineage().superseded {
         lines.push(format!("a rewind of {by} has replaced it; its message gets a new turn"));

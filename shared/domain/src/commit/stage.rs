@@ -11,13 +11,15 @@ use crate::mailbox::mail_check;
 use crate::queries::results::queue_deliveries;
 use crate::queries::results::{self, ResultStatus};
 use crate::state::event::{
-    Change, Event, LineageChange, PolicyChange, Suspension, Throttling, TreeChange,
-    children_change, effect_outcome, encode_event,
+    Change, Event, PolicyChange, Suspension, Throttling, children_change, effect_outcome,
+    encode_event,
 };
+use crate::state::index::SEPARATOR;
 use crate::state::index::TIMERS;
 use crate::state::index::{
     IndexEntry, entries, entries_beside_claim, has_same_entries, startable_entries,
 };
+use crate::state::ledger::{HELD_ENTRIES, LedgerKey, LedgerRecord};
 use crate::state::notification::notifications;
 use crate::state::record::{
     AddedStepsReset, Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus,
@@ -95,9 +97,7 @@ pub fn stage(
     if logged {
         queue_deliveries(view, events)?;
     }
-    if events.iter().any(lists_keys) {
-        view.rewrite_gate()?;
-    }
+
     view.drop_unchanged();
     let changes: Vec<RecordChange<'_>> = view.changes().collect();
     let mut indexes = index_changes(view, &changes);
@@ -105,6 +105,7 @@ pub fn stage(
         restore_undo_entries(view, &mut indexes)?;
     }
     indexes.extend(mail_check(view, events).map(|it| IndexChange::add((TIMERS, it.member()))));
+    indexes.extend(held_entries(view));
     let commit = Commit {
         id,
         scope: Scope::Task(view.task().clone()),
@@ -121,11 +122,21 @@ pub fn stage(
     Ok(Some(StagedCommit { commit, wakes, cancel_notices: notices, outgoing, freed_slots }))
 }
 
-fn lists_keys(event: &Event) -> bool {
-    matches!(
-        event.change,
-        Change::TreeChanged(TreeChange::Lineage(LineageChange::KeysListed { .. }))
-    )
+/// Returns the index entries of the ledger entries that the task has begun to hold.
+pub fn held_entries(view: &View) -> impl Iterator<Item = IndexChange> {
+    let task = view.task();
+    let is_held = move |record: Option<&Record>| {
+        matches!(record, Some(Record::Ledger(record))
+            if matches!(&**record, LedgerRecord::Entry(entry)
+                if entry.holders.iter().any(|holder| holder.task == *task)))
+    };
+    view.changes().filter_map(move |(key, before, now)| match key {
+        Key::Ledger(ledger, LedgerKey::Entry(id)) if is_held(now) && !is_held(before) => {
+            let member = [task.as_str(), ledger.as_str(), &id.0].join(SEPARATOR);
+            Some(IndexChange::add((HELD_ENTRIES, member)))
+        }
+        _ => None,
+    })
 }
 
 /// Returns the slots of the claims and permits that have ended. Those of a task that has continued
@@ -160,7 +171,11 @@ type RecordChange<'v> = (&'v Key, Option<&'v Record>, Option<&'v Record>);
 /// may be claiming.
 fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Guard> {
     let mut keys = relied.to_vec();
-    if logged {
+    // A claim that has compared its effect with identical ones relies on the state of their steps.
+    let has_compared = |(key, before, _): RecordChange<'_>| {
+        matches!(key, Key::Ledger(_, LedgerKey::Request(_))) && before.is_some()
+    };
+    if logged || view.changes().any(has_compared) {
         keys.push(Key::Header);
     }
     for event in events {
@@ -173,7 +188,8 @@ fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Gu
         keys.push(Key::Lease);
     }
     keys.extend(view.shared_keys());
-    let is_shared = |key: &&Key| key.other_task().is_some() || matches!(key, Key::Matched(_));
+    let is_shared =
+        |key: &&Key| key.other_task().is_some() || matches!(key, Key::Matched(_) | Key::Rewound(_));
     keys.extend(view.changes().map(|it| it.0).filter(is_shared).cloned());
     keys.sort();
     keys.dedup();

@@ -221,11 +221,6 @@ impl Definitions {
         Self { is_cumulative: true, ..Self::NONE }
     }
 
-    /// Returns true unless these are one worker's definitions, and include the handler.
-    pub fn may_lack(&self, name: &str, queue: &Queue) -> bool {
-        self.is_cumulative || self.on(name, queue).is_none()
-    }
-
     /// Adds a queue that serves a handler. The first receives the starts that name no queue.
     pub fn add(&mut self, name: &str, queue: Queue, definition: Option<Arc<HandlerDefinition>>) {
         self.add_owned(name, queue, definition, None);

@@ -5,10 +5,10 @@ use serde_json::Value;
 use crate::canonical::digest_of;
 use crate::error::DecideError;
 use crate::plan::EffectClass;
-use crate::rules::effects::{related, retries};
-use crate::state::record::Definition;
-use crate::state::superseded::SupersededEffect;
-use crate::state::view::{ReportedOutcome, View};
+use crate::rules::effects::ledger::{NewEffect, Verdict, judge};
+use crate::state::ledger::{EarlierEffect, EntryStatus};
+use crate::state::record::{Definition, Key, MAIN_EFFECT, is_declared};
+use crate::state::view::View;
 
 /// What is known by now about the effect that a held step may repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +22,12 @@ pub enum EarlierOutcome {
 /// Returns the outcome of an effect, which may have been reported after its hold was created.
 pub fn earlier_outcome(
     view: &View,
-    earlier: &SupersededEffect,
+    earlier: &EarlierEffect,
 ) -> Result<EarlierOutcome, DecideError> {
-    Ok(match view.reported_outcome(earlier)? {
-        Some(ReportedOutcome::NotApplied) => EarlierOutcome::NotApplied,
-        None if earlier.receipt.is_none() => EarlierOutcome::Uncertain,
-        Some(ReportedOutcome::Confirmed { .. }) | None => EarlierOutcome::Confirmed,
+    Ok(match view.entry_of_key(&earlier.key)?.map(|entry| entry.status) {
+        Some(EntryStatus::Confirmed) => EarlierOutcome::Confirmed,
+        Some(EntryStatus::NotSent | EntryStatus::Undone) => EarlierOutcome::NotApplied,
+        Some(EntryStatus::Open) | None => EarlierOutcome::Uncertain,
     })
 }
 
@@ -38,41 +38,51 @@ pub struct EarlierEffects {
     pub keys: Vec<String>,
     /// Whether one of them may have the request that it is about to make.
     pub is_repeated: bool,
-    /// Otherwise, the keys of other effects with a similar request, whose results the code has not
-    /// received.
+    /// The key of the effect for which the ledger would delay or hold it, or that it would retry.
     pub related: Vec<String>,
 }
 
 /// Returns the earlier effects of a step that would run with `input`.
 pub fn earlier_effects(
     view: &View,
-    definition: &Definition,
+    step: &Definition,
     input: &Value,
 ) -> Result<EarlierEffects, DecideError> {
-    let (step, request_sha256) = (&definition.plan.id, digest_of(&*definition.request(input)));
-    let mut own = view.effects(step)?;
-    own.retain(|_, effect| effect.is_confirmed());
-    let mut keys = Vec::from_iter(own.iter().map(|(name, it)| it.key(view.task(), step, name)));
-    // Only the declared effect of a call has a request that is known before the step runs.
-    let is_known = definition.call.is_some() && definition.plan.effect_class() != EffectClass::None;
-    let is_repeated = own.values().any(|it| !is_known || it.sent_sha256() == request_sha256);
-    if is_repeated || definition.call.is_none() {
-        return Ok(EarlierEffects { keys, is_repeated, related: Vec::new() });
+    let (id, class) = (&step.plan.id, step.plan.effect_class());
+    view.require([Key::Step(id.clone()), Key::Effects(id.clone())])?;
+    let own = view.effects(id)?;
+    let confirmed = || own.iter().filter(|(_, effect)| effect.is_confirmed());
+    let keys = Vec::from_iter(confirmed().map(|(name, it)| it.key(view.task(), id, name)));
+    // Only a declared effect has a request that is known before the step runs.
+    let is_repeated = confirmed().any(|(name, _)| !is_declared(name));
+    let mut earlier = EarlierEffects { keys, is_repeated, related: Vec::new() };
+    if class == EffectClass::None {
+        earlier.is_repeated = !earlier.keys.is_empty();
+        return Ok(earlier);
     }
-    let handler = definition.plan.uses.as_str();
-    let same = view
-        .outstanding_effects(|it| it.handler == handler && it.request_sha256 == request_sha256)?;
-    for entry in same {
-        if view.latest_receipt_key(&entry)?.is_some() {
-            keys.push(entry.key);
-            return Ok(EarlierEffects { keys, is_repeated: true, related: Vec::new() });
+    let name = own.keys().find(|name| is_declared(name)).map_or(MAIN_EFFECT, String::as_str);
+    let request_sha256 = &digest_of(&*step.request(input));
+    let state = &*view.step(id)?;
+    let new = NewEffect { step, state, name, class, input, request: None, request_sha256 };
+    match judge(view, new)?.verdict {
+        Verdict::Own { .. } => {
+            earlier.is_repeated |= confirmed()
+                .any(|(_, it)| step.call.is_none() || it.sent_sha256() == request_sha256);
+        }
+        Verdict::Send => {}
+        Verdict::Take(entry) | Verdict::Hold(entry)
+            if entry.status == EntryStatus::Confirmed
+                && entry.request_sha256 == *request_sha256 =>
+        {
+            earlier.keys.push(entry.key.clone());
+            earlier.is_repeated = true;
+        }
+        Verdict::Take(entry)
+        | Verdict::Retry(entry)
+        | Verdict::Wait(entry)
+        | Verdict::Hold(entry) => {
+            earlier.related.push(entry.key.clone());
         }
     }
-    if let Some(unrecorded) = retries::succeeded_key(view, definition, &request_sha256)? {
-        keys.push(unrecorded);
-        return Ok(EarlierEffects { keys, is_repeated: true, related: Vec::new() });
-    }
-    let related = related::keys(view, definition, input)?.into_iter();
-    let related = related.filter(|it| !keys.contains(it)).collect();
-    Ok(EarlierEffects { keys, is_repeated: false, related })
+    Ok(earlier)
 }

@@ -180,7 +180,7 @@ fn add_inherited(
     masker: &mut Masker,
 ) -> Result<(), DecideError> {
     if let Some(Record::Superseded(work)) = view.get(&Key::InheritedEffects)? {
-        for request in work.effects.iter().filter_map(|it| it.request.as_deref()) {
+        for request in work.stored_effects.iter().filter_map(|it| it["request"].as_str()) {
             match serde_json::from_str(request) {
                 Ok(request) => add(masker, names, ARGUMENTS, &request),
                 Err(_) => masker.add("request", &request.into()), // it is truncated

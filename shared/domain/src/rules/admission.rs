@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::approvals::{self, StepReads, ask};
 use super::attempts::end_attempt;
-use super::effects::{cancelled_calls, repeats, retries, retry_lookup, undo};
+use super::effects::repeats;
 use super::functions::build_rule::{BuildRule, BuildVerdict};
 use super::functions::connected::ConnectedBuilds;
 use super::functions::offers;
@@ -21,7 +21,7 @@ use crate::plan::definition::HandlerSet;
 use crate::plan::{EffectClass, Uses};
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext, digest};
-use crate::rules::effects::holds;
+use crate::rules::effects::repeats::Next;
 use crate::rules::steps::transitions;
 use crate::state::event::{Change, JournalChange};
 use crate::state::hold::{Hold, HoldReason};
@@ -38,7 +38,7 @@ type Verdict = Result<Option<Decision>, DecideError>;
 
 /// Approvers are asked only about work that the lease allows. Budgets and limits come last, so
 /// that a step reserves nothing unless it starts.
-const CHECKS: [Check; 16] = [
+const CHECKS: [Check; 13] = [
     stop,
     eligibility,
     build,
@@ -46,11 +46,8 @@ const CHECKS: [Check; 16] = [
     approved_closure,
     approval,
     lease,
-    cancelled_call,
-    undone_receipt,
-    repeated_effect,
     new_approval,
-    changed_effect,
+    repeated_effect,
     outdated_sources,
     store,
     budget,
@@ -80,9 +77,11 @@ pub(super) struct Sending<'a> {
     pub at: &'a Attempt,
     pub name: &'a str,
     pub class: EffectClass,
-    pub request_sha256: &'a str,
+
     /// Whether the ledger would let the attempt send it. If not, it may have a receipt already.
     pub is_new: bool,
+    /// Whether it matches another entry of the ledger, and so is not sent now.
+    pub is_repeat: bool,
 }
 
 impl Sending<'_> {
@@ -98,8 +97,16 @@ struct Candidate<'a> {
     state: &'a StepState,
     stage: Stage<'a>,
     given: &'a DecisionContext,
-    /// What [`budget`] has reserved for a claim.
-    permit: StartPermit,
+    admitted: Admitted,
+}
+
+/// What the checks have prepared for a claim.
+#[derive(Default)]
+pub(super) struct Admitted {
+    /// What [`budget`] has reserved.
+    pub permit: StartPermit,
+    /// The changes that give the step the key or the receipt of an earlier effect.
+    pub matched: Decision,
 }
 
 impl Candidate<'_> {
@@ -116,15 +123,15 @@ pub(super) fn admit(
     state: &StepState,
     stage: Stage<'_>,
     given: &DecisionContext,
-) -> Result<Result<StartPermit, Decision>, DecideError> {
-    let permit = StartPermit::default();
-    let mut candidate = Candidate { view, definition, state, stage, given, permit };
+) -> Result<Result<Admitted, Decision>, DecideError> {
+    let admitted = Admitted::default();
+    let mut candidate = Candidate { view, definition, state, stage, given, admitted };
     for check in CHECKS {
         if let Some(instead) = check(&mut candidate)? {
             return Ok(Err(instead));
         }
     }
-    Ok(Ok(candidate.permit))
+    Ok(Ok(candidate.admitted))
 }
 
 /// The task and its ancestors must still be running.
@@ -259,56 +266,6 @@ fn lease(it: &mut Candidate<'_>) -> Verdict {
     }
 }
 
-/// An effect must not overtake a cancelled call that may be sending the same one.
-fn cancelled_call(it: &mut Candidate<'_>) -> Verdict {
-    let Candidate { view, definition, given, .. } = *it;
-    retry_lookup::preload_declared(view, definition)?;
-    let is_sending = match it.stage {
-        Stage::Release { .. } => definition.plan.uses.children().is_some(),
-        Stage::Claim { .. } => definition.plan.effect_class() != EffectClass::None,
-        Stage::Intent(Sending { name, request_sha256, is_new, .. }) => {
-            retry_lookup::preload(view, &definition.plan, name, || request_sha256.to_owned())?;
-            is_new
-        }
-    };
-    let hold = if is_sending {
-        cancelled_calls::hold(view, definition, given.now, given.now)?
-    } else {
-        None
-    };
-    hold.map(|hold| end_attempt::hold(view, &definition.plan.id, hold, given)).transpose()
-}
-
-/// A step must not run with the receipt of an effect that has been undone.
-fn undone_receipt(it: &mut Candidate<'_>) -> Verdict {
-    match it.stage {
-        Stage::Release { resolution: Resolution::Run { .. }, .. } if it.state.effects > 0 => {
-            undo::drop_undone_receipts(it.view, &it.definition.plan.id)
-        }
-        Stage::Release { .. } | Stage::Claim { .. } | Stage::Intent(_) => Ok(None),
-    }
-}
-
-/// An effect must not repeat one of a superseded run.
-fn repeated_effect(it: &mut Candidate<'_>) -> Verdict {
-    let Candidate { view, definition, state, given, .. } = *it;
-    let Stage::Intent(Sending { at, name, class, request_sha256, .. }) = it.stage else {
-        return Ok(None);
-    };
-    let new = repeats::NewEffect { step: definition, name, class, request_sha256 };
-    let hold = repeats::hold_repeat(view, state, new, given.now)?;
-    let why = retries::MAY_REPEAT;
-    let Some(hold) = hold else {
-        let held = retries::hold(view, state, new, given.now)?;
-        return held.map(|held| running::end_at_intent(view, at, why, held)).transpose();
-    };
-    if let Some(reused) = repeats::reuse(view, &at.step, &hold)? {
-        return Ok(Some(reused));
-    }
-    let held = Change::StepHeld { step: at.step.clone(), hold };
-    running::end_at_intent(view, at, why, vec![held]).map(Some)
-}
-
 /// A step that no approval covers must ask for one.
 fn new_approval(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, state, given, .. } = *it;
@@ -316,7 +273,7 @@ fn new_approval(it: &mut Candidate<'_>) -> Verdict {
         Stage::Release { resolution, reads } => {
             required_request(view, definition, state, resolution, reads, given)
         }
-        Stage::Claim { .. } => Ok(None),
+        Stage::Claim { .. } | Stage::Intent(Sending { is_repeat: true, .. }) => Ok(None),
         Stage::Intent(Sending { at, .. }) => {
             let Some(renewal) = approvals::renewal_at_intent(view, definition, state)? else {
                 return Ok(None);
@@ -327,32 +284,37 @@ fn new_approval(it: &mut Candidate<'_>) -> Verdict {
     }
 }
 
-/// A step that runs again must not change a request that it has sent. At an intent, the ledger
-/// itself compares the requests.
-fn changed_effect(it: &mut Candidate<'_>) -> Verdict {
+/// A declared effect must pass the ledger before its step runs. Others pass it with their intent.
+fn repeated_effect(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, state, given, .. } = *it;
-    if let Stage::Claim { .. } = it.stage {
-        let step = definition.plan.id.clone();
-        return Ok(match holds::changed_at_claim(view, definition, state, given.now)? {
-            Some(hold) => Some(Change::StepHeld { step, hold }.into()),
-            None => retries::hold_at_claim(view, definition, state, given.now)?.map(Decision::from),
-        });
+    match it.stage {
+        Stage::Claim { .. } if definition.plan.effect_class() != EffectClass::None => {
+            let input = view.step_input(definition, state)?;
+            match repeats::before_claim(view, definition, state, input, given.now)? {
+                Next::Run(changes) => it.admitted.matched = changes,
+                Next::Instead(decision) => return Ok(Some(decision)),
+            }
+            Ok(None)
+        }
+        // A rerun needs no worker to be held, or to take a receipt.
+        Stage::Release {
+            resolution: Resolution::Run { with, check, description, is_exempt },
+            ..
+        } if state.effects > 0 || view.header()?.is_rerun() => {
+            let input = with.as_ref().unwrap_or(&definition.plan.with);
+            let Next::Instead(instead) =
+                repeats::before_claim(view, definition, state, input, given.now)?
+            else {
+                return Ok(None);
+            };
+            let values = [with, check, description];
+            let mut decision =
+                transitions::resolved(view, definition, state, values, *is_exempt, given.now)?;
+            decision.append(instead);
+            Ok(Some(decision))
+        }
+        Stage::Release { .. } | Stage::Claim { .. } | Stage::Intent(_) => Ok(None),
     }
-    let Stage::Release {
-        resolution: Resolution::Run { with, check, description, is_exempt }, ..
-    } = it.stage
-    else {
-        return Ok(None);
-    };
-    let sent = with.as_ref().unwrap_or(&definition.plan.with);
-    let Some(hold) = holds::changed_at_release(view, definition, state, sent, given.now)? else {
-        return Ok(None);
-    };
-    let values = [with, check, description];
-    let mut decision =
-        transitions::resolved(view, definition, state, values, *is_exempt, given.now)?;
-    decision.changes.push(Change::StepHeld { step: definition.plan.id.clone(), hold });
-    Ok(Some(decision))
 }
 
 /// An effect must not rest on outdated data.
@@ -389,7 +351,7 @@ fn store(it: &mut Candidate<'_>) -> Verdict {
 fn budget(it: &mut Candidate<'_>) -> Verdict {
     if let Stage::Claim { .. } = it.stage {
         match leases::permit_start(it.view, it.definition, it.state, it.given)? {
-            Ok(permit) => it.permit = permit,
+            Ok(permit) => it.admitted.permit = permit,
             Err(instead) => return Ok(Some(instead)),
         }
     }

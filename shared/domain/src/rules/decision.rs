@@ -32,6 +32,12 @@ impl Decision {
     pub(super) fn unchanged() -> Self {
         Self::default()
     }
+
+    /// Adds the changes and records of a later decision.
+    pub(super) fn append(&mut self, later: Self) {
+        self.changes.extend(later.changes);
+        self.payloads.extend(later.payloads);
+    }
 }
 
 impl From<Change> for Decision {

@@ -51,7 +51,6 @@ use crate::state::outcome::Outcome;
 use crate::state::record::{
     ClaimRequestId, Header, Key, NotAppliedReason, Payload, ResultQueue, StopMode,
 };
-use crate::state::upgrade;
 use crate::state::view::{Attempt, View};
 use crate::time::Span;
 
@@ -472,18 +471,8 @@ pub fn decide(
         lineage::continuation::require_latest(view)?;
     }
     let mut decision = decide_command(view, command, given)?;
-    let sent = match command {
-        Command::RecordIntent { intent, .. } => intent.request.as_ref(),
-        Command::Recovery(it) if let RecoveryCommand::RecordIntent { intent, .. } = &**it => {
-            intent.request.as_ref()
-        }
-        _ => None,
-    };
-    effects::repeats::finish_holds(view, &mut decision, sent)?;
-    upgrade::mark_copied_effects(view, &mut decision.changes)?;
     steps::binding::add_rounds(view, &mut decision)?;
     functions::cancel::after_return(view, &mut decision, given)?;
-    effects::failed_calls::list(view, &mut decision)?;
     if let Command::Restricted { ceiling, .. } = command {
         leases::restricted::check(view, ceiling, &decision)?;
     }

@@ -98,7 +98,7 @@ fn intend(
         Some(it) => it.key(view.task(), &step, &name),
         None => effect_key(view.task(), &step, &name, generation),
     };
-    let is_known = !effects::requests::is_opaque(view.definition(&step)?, &name);
+    let is_known = !view.definition(&step)?.is_opaque(&name);
     let is_same = |it: &&LoggedEffect| {
         is_known && it.id.key == key && it.request_sha256 == record.request_sha256
     };

@@ -10,18 +10,17 @@ mod attempts;
 mod builds;
 mod children;
 mod effects;
-mod failed_calls;
 mod flow;
 mod functions;
 mod inherited;
 mod lease;
+pub(crate) mod ledger;
 mod lifecycle;
 mod lineage;
 mod owner;
 mod policy;
 mod published;
 mod results;
-mod retry_keys;
 mod rewind;
 mod roots;
 mod signal;
@@ -32,6 +31,7 @@ mod tree;
 mod workspace;
 
 pub(crate) use self::effects::intended as intended_effect;
+pub use self::ledger::release as release_entries;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::TimeSpec;
@@ -49,6 +49,7 @@ pub fn evolve(view: &mut View, event: &Event) -> Result<(), DecideError> {
     apply_change(view, event, event.at)?;
     if event.change.is_logged() {
         let at = event.at;
+        ledger::restamp(view, event)?;
         view.edit_header(|header| {
             header.changed_at = at;
             header.state = header.shown();
@@ -351,9 +352,11 @@ fn settle(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), Deci
     }
     if let Some(of) = view.definition(step)?.undo_of.clone()
         && has_succeeded
-        && view.header()?.phase == Phase::Main
     {
-        effects::effect_undone(view, &of, at)?;
+        ledger::undo(view, step, true)?;
+        if view.header()?.phase == Phase::Main {
+            effects::effect_undone(view, &of, at)?;
+        }
     }
     view.edit_header(|header| match part {
         StepGroup::Main => decrement(&mut header.open),

@@ -5,7 +5,7 @@ use std::io::Write;
 use serde::Serialize;
 
 /// The format that this version writes. It also reads all lower ones: see [`super::upgrade`].
-pub const FORMAT: u32 = 27;
+pub const FORMAT: u32 = 28;
 
 /// Stored data has a higher format than [`FORMAT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub use self::answer::Answer;
 use crate::ids::{Meter, Principal, StepId, TaskId};
 use crate::plan::OnExpiry;
-use crate::state::superseded::SupersededEffect;
+use crate::state::ledger::EarlierEffect;
 use crate::time::Time;
 
 /// A source of which a task has used an outdated version.
@@ -260,7 +260,7 @@ hold_reasons! {
         suggests_first: false,
         effects: &[],
     },
-    /// An effect waits for the outcome of a cancelled call that it may repeat.
+    /// An effect waits for the outcome of an identical one in an abandoned branch or another copy.
     CancelledCall => HoldFacts {
         word: "cancelled_call",
         class: HoldClass::Waiting,
@@ -368,7 +368,10 @@ pub struct Hold {
     pub limit: Option<HeldLimit>,
     /// The earlier effect that the step may be about to repeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repeats: Option<Box<SupersededEffect>>,
+    pub repeats: Option<Box<EarlierEffect>>,
+    /// The entry of the ledger whose outcome the step waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaits: Option<crate::state::ledger::LedgerId>,
     /// Whether the step is an approval that was not granted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unapproved: bool,
@@ -458,6 +461,7 @@ impl Hold {
             effect: None,
             limit: None,
             repeats: None,
+            awaits: None,
             unapproved: false,
             refuses_keep: false,
             call: None,
@@ -476,14 +480,43 @@ impl Hold {
     pub fn suggested(&self) -> Option<Answer> {
         let facts = self.reason.facts();
         let suggests = facts.suggests_first && !self.message.contains(REWIND_ADVICE);
-        let needs_lookup = self.has_retry_hold() || self.repeats_unconfirmed_effect();
-        facts.answers.first().copied().filter(|_| suggests && !needs_lookup)
+        facts.answers.first().copied().filter(|_| suggests && !self.repeats_unconfirmed_effect())
     }
 
     /// Returns true if the step would send exactly the request of the earlier effect.
     pub fn repeats_same_request(&self) -> bool {
         let request = self.effect.as_ref().and_then(|effect| effect.request_sha256.as_ref());
         self.repeats.as_ref().is_some_and(|earlier| request == Some(&earlier.request_sha256))
+    }
+
+    /// Returns true if the earlier effect may not have happened, so that an operator has to check.
+    pub fn repeats_unconfirmed_effect(&self) -> bool {
+        self.repeats.as_ref().is_some_and(|earlier| earlier.receipt.is_none() && !earlier.is_manual)
+    }
+
+    /// Returns true if `keep` gets the result from the provider, under the earlier key.
+    pub fn may_be_retry(&self) -> bool {
+        self.repeats.as_ref().is_some_and(|earlier| earlier.can_resend)
+    }
+
+    /// Says how to choose between `keep` and `send_also`, where the requests do not decide that.
+    pub fn repeat_advice(&self, task: &TaskId, has_receipt: bool) -> Option<String> {
+        let earlier = self.repeats.as_deref().filter(|_| !has_receipt)?;
+        if earlier.can_resend {
+            return Some(
+                "Answer `keep` if this call retries it, and `send_also` if it is a new request or \
+                 the earlier one was reversed"
+                    .to_owned(),
+            );
+        }
+        let (task, step) = earlier.sent_by(task);
+        Some(format!(
+            "No response was stored: check the target system for key {}, and answer `send_also` \
+             if it did not happen or was reversed. `keep` sends nothing, and the step's result is \
+             then null, unless you first run `standfast answer {task}/{step} happened --receipt \
+             JSON`",
+            earlier.key
+        ))
     }
 
     /// Describes what an answer does. `{}` stands for the step.

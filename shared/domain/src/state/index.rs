@@ -385,7 +385,8 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         | Record::ArtifactUpload(_)
         | Record::Superseded(_)
         | Record::Matched(_)
-        | Record::RetryKeys(_)
+        | Record::Rewound(_)
+        | Record::Ledger(_)
         | Record::Revision(_)
         | Record::UploadTotals(_) => {}
     }

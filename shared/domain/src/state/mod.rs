@@ -8,6 +8,7 @@ pub mod hold;
 pub mod index;
 pub mod invariants;
 pub mod lease;
+pub mod ledger;
 pub mod notification;
 pub mod outcome;
 pub mod record;

@@ -19,7 +19,6 @@ mod lineage;
 mod outgoing;
 mod policy;
 mod published;
-mod retry_key;
 mod revision;
 mod signal;
 mod source;
@@ -61,14 +60,14 @@ pub use effect::EffectStatus;
 pub use effect::Effects;
 pub use effect::SentRequest;
 pub use effect::effect_key;
-pub(crate) use effect::sender_of;
 pub use effect::{HANDLER_EFFECT, MAIN_EFFECT};
+pub(crate) use effect::{is_declared, sender_of};
 pub use flow::StepFlow;
+pub use function::FunctionStart;
 pub use function::{
     Call, CallKind, Delta, FunctionState, Incompatibility, JOURNAL_CHUNK, Rejection, RepeatedCalls,
     Runtime,
 };
-pub use function::{CancellingCall, FunctionStart};
 pub use gate::{Gate, Stop, StopMode};
 pub use header::FIRST_HASH;
 pub use header::Header;
@@ -85,7 +84,7 @@ pub use inherited::InheritedStep;
 pub use key::Key;
 pub use lineage::{
     CONTINUED_AS, CarriedState, Chain, Continuation, ContinuationStage, ContinueOptions, Lineage,
-    RepeatedStart, Restart, Undone,
+    Restart, Undone,
 };
 pub use outgoing::Outgoing;
 pub use outgoing::RESULT_QUEUES_MAX;
@@ -94,8 +93,6 @@ pub use outgoing::ResultQueue;
 pub use outgoing::ResultRecipient;
 pub use policy::{Binds, Covered, StepPolicy};
 pub use published::{Publication, Published};
-pub(crate) use retry_key::{CARRIED_KEY_AGE_MAX, CARRIED_KEYS_MAX, CallEnd};
-pub use retry_key::{CallSummary, FailedCall, KeyHolder, KeySource, RequestId, RetryKey};
 pub use revision::{AddedStepsReset, Revision, StepVersion};
 pub use signal::SIGNAL_IDS_MAX;
 pub use signal::SIGNALS_KEPT_MAX;

@@ -8,8 +8,8 @@ mod effect_labels;
 mod follow_up;
 mod functions;
 mod inherited;
+mod ledger;
 mod published;
-mod retry_keys;
 mod slots;
 mod sources;
 mod steps;
@@ -36,8 +36,9 @@ use crate::time::Time;
 
 pub use self::attempt::Attempt;
 pub use self::follow_up::FollowUp;
+pub(crate) use self::ledger::{name_id, request_id};
 use self::slots::{Slot, Slots, StepRecordKind};
-pub(crate) use self::superseded::{ReportedOutcome, call_digest, key_in, receipt_key};
+pub(crate) use self::superseded::{call_digest, key_in};
 
 /// A point to which a view can be rolled back.
 #[derive(Clone, Copy, Debug)]
@@ -68,8 +69,8 @@ pub struct View {
     /// The creation time and revision of the task to which the retained immutable records belong.
     /// A task ID is reused when its idempotency key is submitted again after retention.
     retained_from: Option<(Time, u32, u32)>,
-    /// Whether [`Self::forget_announcements`] has anything to forget.
-    has_announcements: bool,
+    /// The loaded records that [`Self::forget_announcements`] forgets.
+    volatile: Vec<Key>,
     /// The follow-ups that applied events have queued, in order.
     pub follow_ups: VecDeque<FollowUp>,
 }
@@ -87,7 +88,7 @@ impl View {
             task_missing: false,
             complete: false,
             retained_from: None,
-            has_announcements: false,
+            volatile: Vec::new(),
             follow_ups: VecDeque::new(),
         }
     }
@@ -112,7 +113,7 @@ impl View {
                 self.slots = Slots::default();
             }
         }
-        self.has_announcements |= sources::is_announcement(&key);
+        self.volatile.extend(sources::is_announcement(&key).then(|| key.clone()));
         let record = record.map(Arc::new);
         self.slots.insert(key, Slot { record, version, ..Slot::default() });
     }
@@ -447,6 +448,7 @@ impl View {
                 ))
             }
             None => {
+                self.volatile.extend(sources::is_announcement(&key).then(|| key.clone()));
                 let slot = Slot { record, version: None, saved_at: noted, changed: true };
                 self.slots.insert(key.clone(), slot);
                 None

@@ -113,7 +113,6 @@ pub async fn answer_hold(
                 .record_manual_effects_below(&base.task, &step, &command, &caller.principal)
                 .await?
         }
-        (Answer::Keep, _) => engine.check_kept_call(&base.task, &step).await?,
         // Another application may run the call, so a new build must see its function first.
         (Answer::Approve | Answer::Modify, Some(registry)) => {
             registry.offer_caller(&base.task, &step).await?

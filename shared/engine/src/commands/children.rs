@@ -9,12 +9,10 @@ mod creation;
 mod deletions;
 mod descendants;
 mod detach;
-mod forgotten_tasks;
 mod leftovers;
 mod notices;
 mod predecessors;
 mod results;
-mod retry_keys;
 mod singletons;
 mod undo;
 

@@ -73,7 +73,12 @@ impl<'e> ForkPoint<'e> {
             all.add_results(task, plan)?;
             Ok(all)
         });
-        let mut all = settled.await?.ok_or_else(|| self.damaged())?;
+        let all = settled.await?.ok_or_else(|| self.damaged())?;
+        let without_undone = |source: &View| {
+            let mut all = all.clone();
+            all.remove_undone(source).map(|()| all)
+        };
+        let mut all = self.engine.query(&self.origin.task, without_undone).await?;
         let left = all.kept_steps().filter_map(|step| Some((step, self.then.artifacts.get(step)?)));
         let left: Vec<(StepId, Vec<ArtifactSummary>)> =
             left.map(|(step, artifacts)| (step.clone(), artifacts.clone())).collect();
@@ -130,7 +135,12 @@ pub(crate) async fn find_unrecorded_effect(
     engine: &Engine,
     task: &TaskId,
 ) -> Result<Option<String>, EngineError> {
-    let origin = engine.query(task, |view| Ok(view.meta()?.forked_from.clone())).await?;
+    // A fork that shares the ledger of its source lacks nothing.
+    let read = |view: &View| {
+        let has_own_ledger = view.header()?.lineage().job.is_none();
+        Ok(view.meta()?.forked_from.clone().filter(|_| has_own_ledger))
+    };
+    let origin = engine.query(task, read).await?;
     let Some(origin) = origin.filter(|it| it.checkpoint > 0) else { return Ok(None) };
     if !engine.read_header(&origin.task).await?.is_some_and(|it| it.has_superseded) {
         return Ok(None);

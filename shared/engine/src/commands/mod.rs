@@ -6,6 +6,7 @@ pub mod bulk;
 pub mod children;
 mod corrections;
 pub mod fork;
+mod ledger;
 pub mod limits;
 mod lineage;
 pub mod overrides;

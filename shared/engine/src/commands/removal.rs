@@ -1,4 +1,4 @@
-//! Deletes a task: its header, child tasks, blobs, records and events, in that order.
+//! Deletes a task: its header, child tasks, ledger entries, blobs, records and events, in that order.
 //!
 //! A task ceases to exist in one commit that guards and removes its header, so a rewind either wins
 //! or finds no task. Until the rest is gone, the store rejects a new task with the same ID. Every
@@ -129,6 +129,7 @@ impl TaskRemover<'_> {
             // A failover must not bring back a stub whose archive is gone.
             self.engine.store().replicate().await?;
         }
+        self.engine.release_entries(task).await?;
         self.blobs.remove_task(task).await.map_err(StoreError::from)?;
         self.remove_files(task).await.map_err(|error| StoreError::from(BlobError::from(error)))?;
         Ok(self.engine.store().erase_remains(task).await?)

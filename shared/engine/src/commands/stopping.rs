@@ -179,8 +179,9 @@ impl Engine {
                 Err(DecideError::Rejected(refusal)) => return Err(refusal.into()),
                 Err(DecideError::MissingRecords(keys)) => keys,
             };
-            let (others, missing): (Vec<Key>, Vec<Key>) =
-                missing.into_iter().partition(|key| matches!(key, Key::Foreign(..)));
+            let (others, missing): (Vec<Key>, Vec<Key>) = missing
+                .into_iter()
+                .partition(|key| matches!(key, Key::Foreign(..) | Key::Ledger(..)));
             self.load_missing(&mut view, others).await?;
             for keys in missing.chunks(BATCH_MAX - 1) {
                 if self.read_part(&mut view, keys, moves < RESTARTS_MAX).await? {

@@ -1,5 +1,6 @@
-//! Adds the index entries that earlier versions did not write: open functions (before format 15),
-//! and holds by addressee (before format 8). Records need no migration.
+//! Adds what earlier versions did not write: the ledgers (before format 28), and the index entries
+//! of open functions (before format 15) and of holds by addressee (before format 8). Other records
+//! need no migration.
 //!
 //! Every process finishes it before serving, so queries can rely on complete indexes. It only adds
 //! entries, and stores its progress afterwards, so it is safe to interrupt or to run concurrently.
@@ -7,13 +8,16 @@
 use std::collections::BTreeSet;
 
 use async_recursion::async_recursion as boxed;
+use futures::{StreamExt, TryStreamExt, stream};
 use standfast_domain::commit::{Commit, IndexChange, Scope};
 use standfast_domain::ids::{Partition, StepId, TaskId};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::index::{
     self, ANSWERABLE_HOLDS, FUNCTIONS, IndexEntry, held_index, parse_held_member, parse_task_member,
 };
+use standfast_domain::state::index::{GENERATIONS, parse_linked_task};
 use standfast_domain::state::record::{Key, Record, TaskState};
+use standfast_domain::state::upgrade::{StoredEffects, may_have_effects};
 use standfast_domain::state::view::View;
 
 use super::{FIELD, Installation, check};
@@ -40,15 +44,56 @@ pub async fn finish(engine: &Engine) -> Result<(), EngineError> {
                 Some(_) => 0,
                 None => index_functions(engine, partition).await?,
             };
-            if holds + tasks > 0 {
+            let effects = match installation.lacks_ledgers {
+                true => build_ledgers(engine, partition).await?,
+                false => 0,
+            };
+            if holds + tasks + effects > 0 {
                 break;
             }
         }
         let migrating_from = partitions.next().map(|(number, _)| number);
-        let progress = Installation { migrating_from, ..installation };
+        let lacks_ledgers = installation.lacks_ledgers && migrating_from.is_some();
+        let progress = Installation { migrating_from, lacks_ledgers, ..installation };
         // After a conflict, the next round continues from another process's progress.
         engine.commit_raw(progress.commit(engine, Some(stored.version))).await?;
     }
+}
+
+/// Enters the effects of all tasks of a partition in their ledgers. Returns the number of roots.
+async fn build_ledgers(engine: &Engine, partition: Partition) -> Result<usize, EngineError> {
+    /// The number of tasks that are read at once.
+    const CONCURRENCY: usize = 32;
+    let states = TaskState::ALL.map(|state| format!("state:{state}"));
+    let listed = members(engine, partition, states.into()).await?;
+    let generations = members(engine, partition, vec![GENERATIONS.to_owned()]).await?;
+    let roots = listed.iter().filter_map(|it| Some(parse_task_member(it)?.1));
+    let mut seen =
+        BTreeSet::from_iter(roots.chain(generations.iter().filter_map(|it| parse_linked_task(it))));
+    let mut level = Vec::from_iter(seen.iter().cloned());
+    while !level.is_empty() {
+        let entered = stream::iter(level)
+            .map(|task| async move { unless_damaged(&task, enter_effects(engine, &task).await) });
+        level = entered.buffered(CONCURRENCY).try_concat().await?;
+        level.retain(|task| seen.insert(task.clone()));
+    }
+    Ok(listed.len())
+}
+
+/// Enters the effects of one task, and returns the tasks that it has started.
+async fn enter_effects(engine: &Engine, task: &TaskId) -> Result<Vec<TaskId>, EngineError> {
+    let mut summary = engine.read_summaries(std::slice::from_ref(task), &[Key::Header]).await?;
+    let Some(Record::Header(header)) = summary.pop().and_then(|mut it| it.remove(&Key::Header))
+    else {
+        return Ok(Vec::new());
+    };
+    if may_have_effects(&header) {
+        let effects = engine.query(task, StoredEffects::read).await?;
+        for part in 0..effects.parts() {
+            engine.edit_ledger(task, &[], |view| effects.enter(view, part)).await?;
+        }
+    }
+    if header.children > 0 { engine.all_child_tasks(task).await } else { Ok(Vec::new()) }
 }
 
 /// Indexes the holds that are listed only by reason, and returns their number.
@@ -152,7 +197,7 @@ fn unless_damaged<T: Default>(
 ) -> Result<T, EngineError> {
     match result {
         Err(error) if !error.is_outage() => {
-            tracing::warn!(%task, %error, "task not indexed; run `standfast verify`");
+            tracing::warn!(%task, %error, "task not migrated; run `standfast verify`");
             Ok(T::default())
         }
         other => other,

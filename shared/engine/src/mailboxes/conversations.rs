@@ -10,10 +10,9 @@ use standfast_domain::mailbox::{MessageStatus, TurnStop};
 use standfast_domain::patch::Patch;
 use standfast_domain::rules::Command;
 use standfast_domain::rules::fork::Inheritance;
-use standfast_domain::rules::lineage::{after_turn, may_repeat_starts};
+use standfast_domain::rules::lineage::after_turn;
 use standfast_domain::state::lease::LeaseState;
 use standfast_domain::state::record::{Key, Lineage, Record};
-use standfast_domain::state::view::View;
 use standfast_expressions::json_bytes;
 
 use super::Request;
@@ -104,13 +103,7 @@ impl Draft<'_> {
     }
 
     async fn inherit(&self, turn: &TaskId, lineage: &Lineage) -> Result<Inheritance, EngineError> {
-        let read = |view: &View| Ok((after_turn(view, lineage.clone())?, view.header()?.clone()));
-        let (inherited, header) = self.engine.query(turn, read).await?;
-        if !may_repeat_starts(&header) {
-            return Ok(inherited);
-        }
-        self.engine.pass_on_keys_of_turn(turn, &header).await?;
-        Ok(self.engine.query(turn, read).await?.0)
+        self.engine.query(turn, |view| after_turn(view, lineage.clone())).await
     }
 
     async fn note_interruption(&mut self, turn: u64) -> Result<(), DraftError> {

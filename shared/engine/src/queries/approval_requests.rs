@@ -240,11 +240,7 @@ pub(crate) async fn own_approval_request(
     };
     let input = input.and_then(|key| value(&key));
     let input = input.as_ref().unwrap_or(&definition.plan.with);
-    let header = &base.header;
-    let has_earlier_effects = state.effects > 0
-        || header.has_ledger()
-        || header.has_retry_keys()
-        || definition.call.as_ref().is_some_and(|call| call.cancellations > 0);
+    let has_earlier_effects = state.effects > 0 || definition.plan.effect.is_some();
     let earlier = match has_earlier_effects {
         true => engine.query(&base.task, |view| earlier_effects(view, definition, input)).await?,
         false => EarlierEffects::default(),

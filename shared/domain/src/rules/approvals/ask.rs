@@ -26,7 +26,7 @@ use crate::plan::{ApprovalRequestPlan, OnExpiry, Uses};
 use crate::rules::approvals::audience;
 use crate::rules::attempts::{end_attempt, take};
 use crate::rules::decision::{Decision, DecisionContext, digest};
-use crate::rules::effects::holds;
+use crate::rules::effects::repeats;
 use crate::rules::permissions::Groups;
 use crate::rules::steps::binding::{self, DIGEST_CHARS_MIN};
 use crate::rules::steps::transitions;
@@ -304,7 +304,7 @@ fn approved(
     }
     let mut changes =
         vec![transitions::ready(view, definition, state, given.now, ReadyReason::Restarted)?];
-    if let Some(hold) = holds::changed_at_release(view, definition, state, input, given.now)? {
+    if let Some(hold) = repeats::hold_before_run(view, definition, state, input, given.now)? {
         changes.push(Change::StepHeld { step: definition.plan.id.clone(), hold });
     }
     Ok(changes.into())

@@ -8,7 +8,6 @@ use crate::plan::definition::HandlerSet;
 use crate::rules::admission;
 use crate::rules::admission::Stage;
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
-use crate::rules::effects::retries;
 use crate::rules::flow;
 use crate::rules::functions::connected::ConnectedBuilds;
 use crate::state::event::Change;
@@ -68,10 +67,11 @@ pub(crate) fn claim(
     };
     let ClaimParams { permit, handlers, connected, .. } = *request;
     let stage = Stage::Claim { ineligible, permit, handlers, connected };
-    let permit = match admission::admit(view, definition, &state, stage, given)? {
-        Ok(permit) => permit,
-        Err(instead) => return Ok(instead),
-    };
+    let admission::Admitted { permit, matched } =
+        match admission::admit(view, definition, &state, stage, given)? {
+            Ok(admitted) => admitted,
+            Err(instead) => return Ok(instead),
+        };
     let (longest, heartbeat) = time_limits(definition);
     let ends_at =
         permit.ends_at.into_iter().chain(give_up_at).fold(given.now.after(longest), Ord::min);
@@ -96,7 +96,7 @@ pub(crate) fn claim(
         limited: permit.limited,
         build: request.handlers.map(|it| it.build().clone()).unwrap_or_default(),
     };
-    let mut changes = retries::reuse_key_at_claim(view, definition, &state, &claim)?;
+    let Decision { mut changes, payloads } = matched;
     if let Some(permit) = request.permit.filter(|_| definition.plan.function) {
         changes.push(flow::keep_permit(view, definition, &state, permit)?);
     }
@@ -104,7 +104,7 @@ pub(crate) fn claim(
         changes.push(Change::TaskStarted { step: step.clone(), worker: request.worker.clone() });
     }
     changes.push(Change::StepClaimed { step: step.clone(), claim });
-    Ok(changes.into())
+    Ok(Decision { changes, payloads })
 }
 
 /// Returns the attempt timeout and the heartbeat timeout. A function's timeout counts from its last

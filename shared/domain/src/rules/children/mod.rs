@@ -25,7 +25,6 @@ use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::plan::{CHILDREN_MAX, ChildrenPlan, Join, OnChildFailure, OnStop, TREE_DEPTH_MAX, Uses};
 use crate::rules::decision::{Decision, DecisionContext, digest};
-use crate::rules::effects::repeated_starts;
 use crate::rules::lineage::continuation;
 use crate::state::event::{Change, ChildCount, EndedChildren};
 use crate::state::hold::{Hold, HoldReason};
@@ -278,11 +277,7 @@ fn created(
             return Ok(Decision::unchanged());
         }
     }
-    let mut decision = start(view, step, through)?;
-    if !decision.changes.is_empty() {
-        decision.changes.splice(..0, repeated_starts::take_key(view, step)?);
-    }
-    Ok(decision)
+    start(view, step, through)
 }
 
 /// Records that more child tasks have been created.

@@ -59,7 +59,7 @@ pub(crate) fn decide(
         TreeCommand::FollowPause => follow_pause(view, given)?,
         TreeCommand::FollowOwner { from, to } => follow_owner(view, from, to)?,
         TreeCommand::FinishCascade { number, owner } => finish_cascade(view, *number, owner)?,
-        TreeCommand::Lineage(command) => return lineage::decide(view, command, given.now),
+        TreeCommand::Lineage(command) => return lineage::decide(view, command),
         TreeCommand::FollowTenantBudget => leases::tenants::release(view)?,
         TreeCommand::Undo => return reopen_for_undo(view, given).map(Decision::from),
         TreeCommand::ChildrenUndone(after) => return children_undone(view, *after, given),

@@ -18,7 +18,7 @@ use crate::time::Time;
 /// The consequences of an unsuccessful attempt for the step's effects.
 #[derive(Default)]
 pub(crate) struct EffectAssessment {
-    /// Changes to the effect ledger.
+    /// Changes to the step's effects.
     pub changes: Vec<Change>,
     /// The records that accompany `changes`.
     pub payloads: Vec<(Key, Record)>,
@@ -114,7 +114,9 @@ impl EndedAttempt<'_> {
         let generation = main.map_or(1, |main| main.generation);
         let name = MAIN_EFFECT.to_owned();
         match end {
-            EffectResult::NotApplied(how) if own && !main.is_some_and(|main| main.repeated) => {
+            EffectResult::NotApplied(how)
+                if (own && !main.is_some_and(|main| main.repeated)) || (by_claim && fresh) =>
+            {
                 let how = *how;
                 after.changes.push(Change::EffectNotApplied { step, name, generation, how });
                 Ok(true)
@@ -179,12 +181,7 @@ pub(super) fn input_digest(
     definition: &Definition,
     state: &StepState,
 ) -> Result<String, DecideError> {
-    let stored = state.input_key(&definition.plan.id).map(|key| view.get(&key)).transpose()?;
-    let input = match stored.flatten() {
-        Some(Record::Value(with)) => with,
-        _ => &definition.plan.with,
-    };
-    Ok(digest(&*definition.request(input)))
+    Ok(digest(&*definition.request(view.step_input(definition, state)?)))
 }
 
 /// Confirms the declared effect of a successful attempt. Returns an error message instead if

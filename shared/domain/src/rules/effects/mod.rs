@@ -12,29 +12,22 @@
 //! Receipts are accepted in every phase, because fencing an attempt cannot reverse its effects.
 
 pub(crate) mod assessment;
-pub(crate) mod cancelled_calls;
-pub(crate) mod child_repeats;
-pub(crate) mod failed_calls;
-pub(crate) mod forgotten_tasks;
 pub(crate) mod holds;
+pub(crate) mod ledger;
 pub(crate) mod manual;
-pub(crate) mod related;
-pub(crate) mod repeated_starts;
 pub(crate) mod repeats;
 pub(crate) mod requests;
-pub(crate) mod retries;
-pub(crate) mod retry_lookup;
-mod reversals;
-pub(crate) mod shared_keys;
 pub(crate) mod superseded;
 pub(crate) mod undo;
 
-use self::holds::{changed_hold, uncertain};
+use self::holds::uncertain;
+use self::ledger::{Judgement, NewEffect, Verdict};
 use super::steps::transitions::ReadyReason;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, WorkerId};
 use crate::rules::admission;
 use crate::rules::admission::{Sending, Stage};
+use crate::rules::attempts::end_attempt;
 use crate::rules::attempts::running;
 use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::steps::transitions;
@@ -79,7 +72,7 @@ pub struct EffectReporter {
     pub worker: WorkerId,
 }
 
-/// Decides an intent. The caller then reads the effect ledger to learn whether it may send.
+/// Decides an intent. The caller then reads the step's effects to learn whether it may send.
 pub(super) fn intend(
     view: &View,
     at: &Attempt,
@@ -93,74 +86,98 @@ pub(super) fn intend(
         Some(_) => intent.request_sha256.clone(),
         None => input_digest(view, definition, &state)?,
     };
-    let recorded = record_intent(view, at, intent, sha256.clone(), given);
-    let new = match recorded.as_ref().ok().and_then(|decision| decision.changes.first()) {
-        Some(Change::EffectIntended { intent, .. }) => Some(intent),
-        _ => None,
+    let new = NewEffect {
+        step: definition,
+        state: &state,
+        name: &intent.name,
+        class: intent.class,
+        input: view.step_input(definition, &state)?,
+        request: intent.request.as_ref(),
+        request_sha256: &sha256,
     };
-    let (name, class, is_new) = (intent.name.as_str(), intent.class, new.is_some());
-    let stage = Stage::Intent(Sending { at, name, class, request_sha256: &sha256, is_new });
+    let Judgement { verdict, notes } = ledger::judge(view, new)?;
+    let recorded = record_intent(view, at, intent, new, verdict, given);
+    let is_new = match &recorded {
+        Ok(decision) => {
+            decision.changes.iter().any(|it| matches!(it, Change::EffectIntended { .. }))
+        }
+        Err(DecideError::MissingRecords(_)) => return recorded,
+        Err(DecideError::Rejected(_)) => false,
+    };
+    let is_repeat = matches!(verdict, Verdict::Take(_) | Verdict::Wait(_) | Verdict::Hold(_));
+    let stage = Stage::Intent(Sending { at, name: new.name, class: new.class, is_new, is_repeat });
     if let Err(instead) = admission::admit(view, definition, &state, stage, given)? {
         return Ok(instead);
     }
-    let reused = new.map(|new| retries::reuse_key(view, definition, &state, name, new));
-    let (reused, mut decision) = (reused.transpose()?.unwrap_or_default(), recorded?);
-    decision.changes.splice(..0, reused);
+    let mut decision = recorded?;
+    if !decision.changes.is_empty() {
+        decision.payloads.extend(notes);
+    }
     Ok(decision)
 }
 
-/// Decides a permitted intent by the step's effect ledger.
+/// Decides a permitted intent by the ledger's verdict.
 fn record_intent(
     view: &View,
     at: &Attempt,
     intent: &Intent,
-    sha256: String,
+    new: NewEffect<'_>,
+    verdict: Verdict<'_>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let refuse = |why: String| Err(rejected(at, intent, why));
+    let refuse = |why: &str| Err(rejected(at, intent, why.to_owned()));
     let effects = view.effects(&at.step)?;
-    let Some(effect) = effects.get(&intent.name) else {
-        if effects.len() >= EFFECTS_MAX {
-            return refuse(format!("a step can have at most {EFFECTS_MAX} effects"));
-        }
-        return intended(view, at, intent, 1, sha256);
+    let own = effects.get(new.name);
+    let sha256 = new.request_sha256.to_owned();
+    let is_changed =
+        own.is_some_and(|own| own.attempt == at.attempt && own.request_sha256 != sha256);
+    let held = |why: &str, hold| {
+        running::end_at_intent(
+            view,
+            at,
+            why,
+            vec![Change::StepHeld { step: at.step.clone(), hold }],
+        )
     };
-    let same = effect.request_sha256 == sha256;
-    let definition = view.definition(&at.step)?;
-    match &effect.status {
-        EffectStatus::Confirmed { .. }
-            if same
-                && !effect.is_manual
-                && !superseded::may_have_changed(view, definition, &intent.name, effect)? =>
-        {
-            let (step, name) = (at.step.clone(), intent.name.clone());
-            Ok(match superseded::is_listed(view, &step, &name, effect)? {
-                true => {
-                    Change::ReceiptReused { step, name, request_sha256: sha256, sent_request: None }
-                        .into()
-                }
-                false => Decision::unchanged(),
-            })
+    let send = |mut changes: Vec<Change>| {
+        view.require([Key::Request(at.step.clone(), intent.name.clone(), at.attempt)])?;
+        let mut decision =
+            intended(view, at, intent, repeats::set_aside(view, new)?.generation, sha256.clone())?;
+        changes.append(&mut decision.changes);
+        Ok(Decision { changes, ..decision })
+    };
+    match (verdict, own) {
+        (_, None) if effects.len() >= EFFECTS_MAX => {
+            refuse(&format!("a step can have at most {EFFECTS_MAX} effects"))
         }
-        EffectStatus::Confirmed { .. } => changed(view, at, intent, effect, sha256, given),
-        // A request is stored under its attempt number, and that record is immutable.
-        EffectStatus::NotApplied { .. } if effect.attempt == at.attempt && !same => {
-            refuse("this attempt already recorded a different request with this name".to_owned())
-        }
-        EffectStatus::NotApplied { .. } => {
-            view.require([Key::Request(at.step.clone(), intent.name.clone(), at.attempt)])?;
-            intended(view, at, intent, effect.generation, sha256)
-        }
-        EffectStatus::InFlight | EffectStatus::Uncertain { .. } if effect.attempt == at.attempt => {
-            match same {
-                true => Ok(Decision::unchanged()), // a retry after a lost response
-                false => refuse(
-                    "this attempt already sent a different request with this name".to_owned(),
-                ),
+        (Verdict::Own { is_stale }, Some(own)) if own.is_confirmed() => {
+            match holds::of_own(view, new, own, is_stale, given.now)? {
+                Some(hold) => held("its effect already happened with a different request", hold),
+                None => Ok(Vec::from_iter(is_stale.then(|| repeats::reuse_own(new))).into()),
             }
         }
-        EffectStatus::InFlight | EffectStatus::Uncertain { .. } => {
-            resolve_repeat(view, at, intent, effect, sha256, given)
+        (Verdict::Own { .. }, Some(own)) if own.attempt != at.attempt => {
+            resolve_repeat(view, at, intent, own, sha256, given)
+        }
+        (Verdict::Own { .. }, Some(_)) if is_changed => {
+            refuse("this attempt already sent a different request with this name")
+        }
+        (Verdict::Own { .. }, Some(_)) => Ok(Decision::unchanged()), // a retry after a lost response
+        // A request is stored under its attempt number, and that record is immutable.
+        _ if is_changed => {
+            refuse("this attempt already recorded a different request with this name")
+        }
+        (Verdict::Own { .. } | Verdict::Send, _) => send(repeats::set_aside(view, new)?.changes),
+        (Verdict::Retry(entry), _) => send(repeats::take_key(view, new, entry)?),
+        (Verdict::Take(entry), _) => repeats::take_receipt(view, new, entry),
+        (Verdict::Wait(entry), _) => end_attempt::hold(
+            view,
+            &at.step,
+            holds::waiting(view, entry, given.now, given.now),
+            given,
+        ),
+        (Verdict::Hold(entry), _) => {
+            held(repeats::MAY_REPEAT, holds::of_repeat(view, new, entry, given.now)?)
         }
     }
 }
@@ -233,24 +250,6 @@ fn intended(
     Ok(Decision { changes: vec![change], payloads: payloads.collect() })
 }
 
-fn changed(
-    view: &View,
-    at: &Attempt,
-    intent: &Intent,
-    effect: &Effect,
-    sha256: String,
-    given: &DecisionContext,
-) -> Result<Decision, DecideError> {
-    let hold = changed_hold(view, &at.step, &intent.name, effect, sha256, given.now);
-    let held = Change::StepHeld { step: at.step.clone(), hold };
-    running::end_at_intent(
-        view,
-        at,
-        "its effect already happened with a different request",
-        vec![held],
-    )
-}
-
 /// Records a receipt. Idempotent, and accepted in every phase.
 pub(super) fn confirm(
     view: &View,
@@ -278,7 +277,6 @@ pub(super) fn confirm(
         intent: None,
     };
     let mut changes = vec![confirmed];
-    changes.extend(retries::withdraw_key(view, &step, &name, &effect)?);
     changes.extend(released(view, &step, &name, true, given)?);
     let key = Key::Receipt(step, name, effect.generation);
     Ok(Decision { changes, payloads: vec![(key, Record::Payload(receipt.clone()))] })
@@ -327,7 +325,8 @@ pub(super) fn retract(
 /// would count as the other task's, and neither task could undo it.
 pub(crate) fn made_own(step: &StepId, name: &str, effect: &Effect) -> Option<Change> {
     let (step, name, generation) = (step.clone(), name.to_owned(), effect.generation);
-    let reopened = Change::EffectReopened { step, name, generation, is_ruled_out: true };
+    let reopened =
+        Change::EffectReopened { step, name, generation, is_ruled_out: true, is_set_aside: false };
     effect.origin.is_some().then_some(reopened)
 }
 
@@ -418,9 +417,19 @@ fn release_after_confirmation(
     let step = &definition.plan.id;
     let effects = view.effects(step)?;
     if let Some(effect) = effects.get(name).filter(|_| name == MAIN_EFFECT) {
-        let sends = input_digest(view, definition, state)?;
-        if sends != effect.request_sha256 {
-            let hold = changed_hold(view, step, name, effect, sends, given.now);
+        let input = view.step_input(definition, state)?;
+        let request_sha256 = &digest(&*definition.request(input));
+        if *request_sha256 != effect.request_sha256 {
+            let new = NewEffect {
+                step: definition,
+                state,
+                name,
+                class: effect.class,
+                input,
+                request: None,
+                request_sha256,
+            };
+            let hold = holds::changed(view, new, effect, given.now)?;
             return Ok(Change::StepHeld { step: step.clone(), hold });
         }
     }

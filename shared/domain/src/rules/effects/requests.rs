@@ -5,13 +5,10 @@ use serde_json::Value;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::digest;
-use crate::rules::steps::transitions::current_input;
-use crate::state::hold::{ComparedRequests, Hold};
+use crate::state::hold::ComparedRequests;
+use crate::state::ledger::Entry;
 use crate::state::outcome::truncate;
-use crate::state::record::{
-    Definition, Effect, EffectClass, Key, MAIN_EFFECT, Payload, Record, StepState, sender_of,
-};
-use crate::state::superseded::SupersededEffect;
+use crate::state::record::{Effect, Key, Payload, Record, sender_of};
 use crate::state::view::{View, key_in};
 
 /// The number of bytes of a request that a hold or a ledger entry keeps.
@@ -24,23 +21,16 @@ const CONTEXT_BYTES: usize = 60;
 const SEARCHED_MAX: u32 = 16;
 
 /// Returns the request of a ledger entry, if it is still stored.
-pub(crate) fn of_entry(
-    view: &View,
-    entry: &SupersededEffect,
-) -> Result<Option<String>, DecideError> {
-    if entry.request.is_some() || (entry.sender.is_some() && !entry.is_recovered()) {
-        return Ok(entry.request.clone());
+pub(crate) fn of_entry(view: &View, entry: &Entry) -> Result<Option<String>, DecideError> {
+    for holder in &entry.holders {
+        let task = Some(&holder.task).filter(|task| *task != view.task());
+        if let found @ Some(_) =
+            find(view, task, &holder.step, &holder.name, &entry.request_sha256)?
+        {
+            return Ok(found);
+        }
     }
-    let found = find(view, entry.ledger.as_ref(), &entry.step, &entry.name, &entry.request_sha256)?;
-    if found.is_some() {
-        return Ok(found);
-    }
-    // An inherited effect was sent with the records of another task.
-    let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
-    match listed.filter(|it| it.key == entry.key).find_map(|it| it.request.clone()) {
-        None => of_sender(view, &entry.key, &entry.name, &entry.request_sha256),
-        found => Ok(found),
-    }
+    Ok(None)
 }
 
 /// Searches the records of the task that has sent an effect under a key, if that is another one.
@@ -143,55 +133,6 @@ pub(crate) fn show(request: &Payload) -> String {
     }
 }
 
-/// Returns a digest of a call's arguments, if its request also has a context. That can
-/// change without changing the effect, as a log or a counter does.
-pub(super) fn args_digest(
-    view: &View,
-    definition: &Definition,
-    state: &StepState,
-) -> Result<Option<String>, DecideError> {
-    let (plan, call) = (&definition.plan, definition.call.as_ref());
-    let may_have_context = call.is_some_and(|it| it.covers.is_some() || it.binds.is_some());
-    if !may_have_context || plan.literal.is_none() || plan.effect_class() != EffectClass::Idempotent
-    {
-        return Ok(None);
-    }
-    Ok(Some(digest(&current_input(view, definition, state)?)))
-}
-
-/// Returns a call's handler, or the kind of its child task.
-pub(super) fn target(call: &Definition) -> &str {
-    call.plan.uses.children().map_or(call.plan.uses.as_str(), |it| it.plan.kind.as_str())
-}
-
-/// Returns both requests of a hold. `written` has the records of the same decision.
-pub(super) fn compare(
-    view: &View,
-    step: &StepId,
-    hold: &Hold,
-    written: &[(Key, Record)],
-    sent: Option<&Payload>,
-) -> Result<ComparedRequests, DecideError> {
-    let held = hold.effect.as_ref().expect("the caller has checked it");
-    let sha256 = held.request_sha256.as_deref().unwrap_or_default();
-    let written = || written.iter().find_map(|(_, record)| with_digest(record, sha256));
-    let new = match sent.map(show).or_else(written) {
-        Some(new) => new,
-        None => find(view, None, step, &held.name, sha256)?.unwrap_or_default(),
-    };
-    let mut earlier = match (&hold.repeats, view.effects(step)?.get(&held.name)) {
-        (Some(earlier), _) => of_entry(view, earlier)?,
-        (None, Some(own)) => of_effect(view, step, &held.name, own)?,
-        (None, None) => None,
-    };
-    if earlier.is_none() {
-        // An inherited effect was sent with the records of another task.
-        let mut listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
-        earlier = listed.find(|it| it.key == held.key).and_then(|it| it.request.clone());
-    }
-    Ok(ComparedRequests { earlier, new })
-}
-
 impl ComparedRequests {
     /// Describes two requests, starting shortly before their first difference.
     pub fn describe(&self) -> String {
@@ -204,17 +145,6 @@ impl ComparedRequests {
         let [earlier, new] = [earlier, new].map(|it| truncate(&it[start..], SHOWN_BYTES_MAX));
         format!("Earlier request: {cut}{earlier}. New request: {cut}{new}")
     }
-}
-
-/// Returns true for the names of a step's declared effect: `main`, or `main.…` in the SDKs.
-pub(super) fn is_declared(name: &str) -> bool {
-    name.split('.').next() == Some(MAIN_EFFECT)
-}
-
-/// Returns true for the declared effect of a closure. It has no stored request, so equal digests
-/// prove nothing, and an operator decides wherever they would.
-pub(crate) fn is_opaque(step: &Definition, name: &str) -> bool {
-    step.is_closure() && is_declared(name)
 }
 
 #[cfg(test)]

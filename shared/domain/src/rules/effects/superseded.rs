@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::rules::functions::turns;
 use crate::rules::steps::step_tree::AddedStep;
 use crate::state::event::{Change, EffectsSuperseded, LineageChange};
-use crate::state::record::{CallKind, Definition, Effect, Key, StepGroup, StepState, StepStatus};
-use crate::state::superseded::{Match, ParentStep, ReplacedTasks, SupersededChildren, shard_of};
+use crate::state::record::{CallKind, Definition, Key};
+use crate::state::superseded::{ParentStep, ReplacedTasks, SupersededChildren};
 use crate::state::view::{View, call_digest};
 
 /// Lists the work that running some steps again supersedes: their effects, and the work of the
@@ -39,58 +38,11 @@ pub(crate) fn keep_call(view: &View, call: Option<&StepId>) -> Result<Vec<Change
     let Some(call) = call else { return Ok(Vec::new()) };
     view.require_steps([call])?;
     let Some(listed) = list(view, std::iter::empty(), [call])? else { return Ok(Vec::new()) };
-    let mut changes = vec![listed, LineageChange::CallRemoved { call: call.clone() }.into()];
+    let mut changes = vec![listed];
     if view.step(call)?.children.is_some() || has_tasks_in_source(view, call)? {
         let tasks = vec![ReplacedTasks::in_use(ParentStep::new(view.task(), call), None)];
         changes.push(LineageChange::TasksReplaced { tasks }.into());
     }
-    Ok(changes)
-}
-
-/// Lists the work of the calls that have not succeeded in a turn that is ending. The state that it
-/// saves lacks their results, so the next turn could make the same calls again.
-pub(crate) fn abandon_calls(view: &View) -> Result<Vec<Change>, DecideError> {
-    list_calls_of_turn(view, |state| !matches!(state.status, StepStatus::Succeeded { .. }))
-}
-
-/// Lists the work of all calls of a turn that is about to end without having saved its state.
-pub(crate) fn abandon_unsaved_turn(view: &View) -> Result<Vec<Change>, DecideError> {
-    if !turns::has_yet_to_save(view)? {
-        return Ok(Vec::new());
-    }
-    let mut changes = list_calls_of_turn(view, |_| true)?;
-    if !changes.is_empty() {
-        changes.insert(0, LineageChange::TurnUnsaved.into());
-    }
-    Ok(changes)
-}
-
-fn list_calls_of_turn(
-    view: &View,
-    is_abandoned: impl Fn(&StepState) -> bool,
-) -> Result<Vec<Change>, DecideError> {
-    let header = view.header()?;
-    // A rewind that has replaced the turn collects all of its effects.
-    let is_current = header.turn().is_some() && header.lineage().superseded.is_none();
-    if !is_current || header.effects + header.children == 0 {
-        return Ok(Vec::new());
-    }
-    let steps = view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Main);
-    let steps = Vec::from_iter(steps.map(|it| &it.plan.id));
-    view.require_steps(steps.iter().copied())?;
-    let (mut abandoned, mut tasks) = (Vec::new(), Vec::new());
-    for step in steps {
-        let state = view.step(step)?;
-        if state.is_withdrawn() || !is_abandoned(&state) {
-            continue;
-        }
-        abandoned.push(step);
-        if state.children.is_some() {
-            tasks.push(ReplacedTasks::in_use(ParentStep::new(view.task(), step), None));
-        }
-    }
-    let mut changes = Vec::from_iter(list(view, abandoned.into_iter(), [])?);
-    changes.extend((!tasks.is_empty()).then(|| LineageChange::TasksReplaced { tasks }.into()));
     Ok(changes)
 }
 
@@ -106,35 +58,6 @@ pub(crate) fn has_tasks_in_source(view: &View, step: &StepId) -> Result<bool, De
         && view.inherited(step)?.is_some_and(|it| it.result.is_some()))
 }
 
-/// Returns true if a step's own effect is listed as superseded, and reusing it changes the entry.
-pub(crate) fn is_listed(
-    view: &View,
-    step: &StepId,
-    name: &str,
-    effect: &Effect,
-) -> Result<bool, DecideError> {
-    let is_sent = effect.sent_sha256() == effect.request_sha256;
-    let own = view.effect_ref(step, name, effect);
-    let mut entries = view.superseded_shard(shard_of(step))?.into_iter().flat_map(|it| &it.effects);
-    Ok(entries.any(|it| it.is(&own) && (is_sent || !it.exact_only)))
-}
-
-/// Returns true if a closure runs again after a rewind or in a fork. Nothing shows whether it would
-/// make the request that its effect was sent with.
-pub(super) fn may_have_changed(
-    view: &View,
-    step: &Definition,
-    name: &str,
-    effect: &Effect,
-) -> Result<bool, DecideError> {
-    if !super::requests::is_opaque(step, name) || !view.header()?.has_superseded {
-        return Ok(false);
-    }
-    let own = view.effect_ref(&step.plan.id, name, effect);
-    let listed = view.superseded_shard(shard_of(&step.plan.id))?;
-    Ok(listed.into_iter().flat_map(|it| &it.effects).any(|it| it.is(&own) && !it.exact_only))
-}
-
 /// Links added steps to the work that they inherit: that of the same step in the source task, and
 /// the child tasks of a superseded step.
 pub(crate) fn link_predecessors(view: &View, steps: &mut [AddedStep]) -> Result<(), DecideError> {
@@ -145,11 +68,9 @@ pub(crate) fn link_predecessors(view: &View, steps: &mut [AddedStep]) -> Result<
     view.require(steps.iter().map(|step| Key::Inherited(step.id().clone())))?;
     let mut parents = Vec::new();
     for definition in steps.iter_mut().map(|step| &mut step.version.definition) {
-        let (id, handler) = (&definition.plan.id, definition.plan.uses.as_str());
-        let list = view.superseded_shard(shard_of(id))?;
-        let mut effects = list.into_iter().flat_map(|list| &list.effects);
-        definition.inherits = view.inherited(id)?.is_some()
-            && !effects.any(|effect| effect.step == *id && effect.handler != handler);
+        let inherited = view.inherited(&definition.plan.id)?;
+        definition.inherits =
+            inherited.is_some_and(|it| it.effects.is_empty() || it.result.is_some());
         if definition.plan.uses.children().is_some() && !definition.is_call(CallKind::Continue) {
             parents.push(definition);
         }
@@ -190,9 +111,7 @@ pub(crate) fn link_children(
                 }
                 Likeness::Any => true,
             });
-            if let Some(earlier) = found.map(|index| free.remove(index))
-                && is_intact(view, earlier)?
-            {
+            if let Some(earlier) = found.map(|index| free.remove(index)) {
                 definition.replaces = Some(earlier.parent.clone());
                 definition.is_guessed_replacement =
                     pass > Likeness::Plan && definition.call.is_none();
@@ -216,15 +135,4 @@ enum Likeness {
 fn has_plan_of(view: &View, step: &Definition, earlier: &ParentStep) -> bool {
     let found = view.definition_of(&earlier.task, &earlier.step);
     matches!(found, Ok(Some(it)) if it.plan.uses == step.plan.uses)
-}
-
-/// Returns false if another task has taken a receipt of a collected task.
-fn is_intact(view: &View, earlier: &SupersededChildren) -> Result<bool, DecideError> {
-    let listed = view.superseded_shard(shard_of(&earlier.parent.step))?.into_iter();
-    for effect in listed.flat_map(|it| &it.effects).filter(|it| it.is_below(&earlier.parent)) {
-        if view.match_of(effect)? == Some(Match::Taken) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }

@@ -19,9 +19,10 @@ use crate::rules::steps::transitions::{ReadyReason, UNDO_ALLOWANCE, ready};
 use crate::rules::tasks::submit::definition_records;
 use crate::state::event::Change;
 use crate::state::hold::{HeldEffect, Hold, HoldReason};
+use crate::state::ledger::{Entry, EntryStatus, LedgerId};
 use crate::state::record::{
-    Confirmation, Definition, Dependent, Effect, EffectStatus, Fork, Key, NotAppliedReason, Phase,
-    Record, StepStatus, StopMode, TaskOutcome, UndoOf,
+    Confirmation, Definition, Dependent, Effect, EffectStatus, Fork, Key, Phase, Record,
+    StepStatus, StopMode, TaskOutcome, UndoOf,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -213,30 +214,18 @@ pub(crate) fn undone_elsewhere<'s>(
             let is_inherited =
                 effect.origin.is_some() && (are_rewound || view.meta()?.parent.is_some());
             if effect.is_confirmed() && (effect.reused_key.is_some() || is_inherited) {
-                let key = effect.key(view.task(), step, &name);
-                reused.push((key, effect.origin, ((*step, name), effect.generation)));
+                let entry = LedgerId::of_key(&effect.key(view.task(), step, &name));
+                reused.push((entry, ((*step, name), effect.generation)));
             }
         }
     }
-    let undone = view.undone_keys(reused.iter().map(|(key, origin, _)| (key, origin.as_ref())))?;
-    Ok(reused.into_iter().filter(|(key, ..)| undone.contains(key)).map(|(.., it)| it).collect())
-}
-
-/// Drops the undone receipts of a step that is about to run, and releases it again.
-pub(crate) fn drop_undone_receipts(
-    view: &View,
-    step: &StepId,
-) -> Result<Option<Decision>, DecideError> {
-    let mut changes = Vec::new();
-    for ((_, name), generation) in undone_elsewhere(view, &[step], view.step(step)?.round > 1)? {
-        let (step, how) = (step.clone(), NotAppliedReason::Undone);
-        changes.push(Change::EffectNotApplied { step, name, generation, how });
+    if reused.is_empty() {
+        return Ok(BTreeMap::new());
     }
-    if changes.is_empty() {
-        return Ok(None);
-    }
-    changes.push(Change::StepReopened { step: step.clone() });
-    Ok(Some(changes.into()))
+    let entries = view.entries(&view.job()?, reused.iter().map(|(id, _)| id))?;
+    let undone = entries.into_iter().filter(|entry| entry.status == EntryStatus::Undone);
+    let undone = BTreeSet::from_iter(undone.map(Entry::id));
+    Ok(reused.into_iter().filter(|(id, _)| undone.contains(id)).map(|(_, it)| it).collect())
 }
 
 /// Returns the forks that inherited an effect which a rewind undoes. They keep its receipt.

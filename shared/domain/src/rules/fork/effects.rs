@@ -1,20 +1,15 @@
-//! Passes a task's side effects on to the task that replaces it or is forked from it.
+//! Links a fork, or a child task that replaces another, to the side effects of its source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::unrestored::{unrestored, unrestored_effects};
 use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::Plan;
-use crate::rules::effects::{requests, shared_keys};
-use crate::state::record::{
-    Continuation, Definition, Effect, EffectStatus, Effects, Key, RepeatedStart,
-};
-use crate::state::superseded::{
-    ParentStep, ReceiptLocation, ReplacedTasks, Sender, SupersededChildren, SupersededEffect,
-};
-use crate::state::view::{View, receipt_key};
+use crate::state::ledger::{Entry, EntryStatus, Job, LedgerId};
+use crate::state::record::{Continuation, Effect, EffectStatus, Key};
+use crate::state::superseded::{ParentStep, ReplacedTasks, SupersededChildren};
+use crate::state::view::View;
 
 /// Returns the keys of the records that hold an effect's request and outcome.
 fn records_of(step: &StepId, name: &str, effect: &Effect) -> Vec<Key> {
@@ -22,48 +17,7 @@ fn records_of(step: &StepId, name: &str, effect: &Effect) -> Vec<Key> {
     request.into_iter().chain(effect.receipt_key(step, name)).collect()
 }
 
-/// Returns the ledgers of all steps with effects or child tasks, including inherited ledgers of
-/// steps that the task has not reached.
-fn ledgers<'v>(
-    task: &'v View,
-    steps: &[&'v Definition],
-) -> Result<Vec<(&'v StepId, Effects)>, DecideError> {
-    let mut own = Vec::new();
-    for definition in steps {
-        let step = &definition.plan.id;
-        let is_reached = !definition.inherits || task.step(step)?.has_inherited;
-        if is_reached && task.has_work_to_supersede(step)? {
-            own.push(step);
-        }
-    }
-    task.require(own.iter().map(|step| Key::Effects((*step).clone())))?;
-    let inherited = unrestored(task, steps)?.into_iter();
-    let mut ledgers = Vec::from_iter(inherited.map(|(it, of)| (&it.plan.id, of.effects.clone())));
-    for step in own {
-        ledgers.push((step, task.effects(step)?));
-    }
-    Ok(ledgers)
-}
-
-/// Returns the keys of the effects that other tasks have resent, although a crash has kept the
-/// task from recording that.
-fn resent_keys(
-    task: &View,
-    ledgers: &[(&StepId, Effects)],
-) -> Result<BTreeSet<String>, DecideError> {
-    let (mut resent, mut owned) = (BTreeSet::new(), BTreeSet::new());
-    for (step, effects) in ledgers {
-        for (name, effect) in effects {
-            let is_resent = task.is_resent_elsewhere(step, name, effect)?;
-            let keys = if is_resent { &mut resent } else { &mut owned };
-            keys.insert(effect.key(task.task(), step, name));
-        }
-    }
-    // A key can return to another call of the task.
-    Ok(&resent - &owned)
-}
-
-/// Returns true while a rewind is stopping tasks whose effects belong in the ledger.
+/// Returns true while a rewind is stopping the tasks of its calls.
 fn is_stopping_calls(task: &View) -> Result<bool, DecideError> {
     let mut replaced = task.superseded()?.into_iter().flat_map(|list| &list.replaced);
     Ok(task.header()?.lineage().is_collecting
@@ -71,34 +25,85 @@ fn is_stopping_calls(task: &View) -> Result<bool, DecideError> {
 }
 
 impl Inheritance {
-    /// Adds the effects that a task has sent or inherited so far, or may have sent. Undone effects
-    /// and those of `finally` steps are excluded.
+    /// Adds the work that a task has done so far, which the new one is expected to take over.
     pub fn add_effects(&mut self, task: &View) -> Result<(), DecideError> {
-        if self.forked_from.is_some()
-            && let Some(why) =
-                unrestored_effects(task, definitions(task)?.into_iter().map(|it| &it.plan.id))?
-        {
-            return Err(CommandRejection::ForkRefused(why).into());
+        if self.forked_from.is_some() {
+            self.join_job(task)?;
         }
+        let mut steps = Vec::new();
+        for definition in definitions(task)?.into_iter().filter(|it| !it.finally) {
+            let step = &definition.plan.id;
+            let state = task.step(step)?;
+            let starts_tasks = definition.plan.uses.children().is_some();
+            if !task.has_work_to_supersede(step)? {
+                continue;
+            }
+            // The child tasks of a step find their predecessors through this link.
+            if starts_tasks && (!definition.inherits || state.has_inherited) {
+                self.step(step, task.task()).task.clone_from(task.task());
+            } else if starts_tasks && let Some(inherited) = task.inherited(step)? {
+                self.step(step, &inherited.task);
+            }
+            if (definition.added_by.is_some() || state.effects > 0) && !state.is_withdrawn() {
+                steps.push(step.clone());
+            }
+        }
+        self.add_superseded(task, &steps)
+    }
+
+    /// Makes a fork share the ledger of its source.
+    fn join_job(&mut self, source: &View) -> Result<(), DecideError> {
         // The source reuses their steps as soon as they have ended.
-        if self.forked_from.is_some() && is_stopping_calls(task)? {
+        if is_stopping_calls(source)? {
             let why = "a rewind is in progress; try again once the replaced tasks have ended";
             return Err(CommandRejection::ForkRefused(why.to_owned()).into());
         }
-        if self.forked_from.is_some()
-            && let Some(first) = task.header()?.earlier_generations()
-        {
-            self.lineage.get_or_insert_default().forked_chain = Some(first.clone());
+        let header = source.header()?;
+        let job = source.job()?;
+        let earlier = job.fork.as_ref().map(|fork| source.header_of(fork)).transpose()?.flatten();
+        let lineage = self.lineage.get_or_insert_default();
+        lineage.forked_chain = header.earlier_generations().cloned();
+        lineage.kept_generations =
+            earlier.map(|it| it.lineage().kept_generations.clone()).unwrap_or_default();
+        if let Some(chain) = header.lineage().chain.as_ref().filter(|it| it.generation > 1) {
+            lineage.kept_generations.insert(chain.first.clone(), chain.generation);
         }
-        if let Some(earlier) = &task.header()?.lineage().repeats {
-            let earlier = RepeatedStart::of(earlier.task.clone());
-            self.lineage.get_or_insert_default().repeats.get_or_insert(earlier);
+        let has_effects = header.effects + header.children > 0 || !header.state.is_final();
+        lineage.source =
+            has_effects.then(|| source.task().clone()).or(header.lineage().source.clone());
+        lineage.job = Some(Job { fork: self.blobs_of.clone(), ..job });
+        Ok(())
+    }
+
+    fn add_superseded(&mut self, task: &View, steps: &[StepId]) -> Result<(), DecideError> {
+        let mut work = task.work_of(steps)?;
+        for SupersededChildren { parent, .. } in &work.children {
+            if task.definition(&parent.step)?.call.is_some() {
+                work.replaced.push(ReplacedTasks::in_use(parent.clone(), None));
+            }
         }
-        if self.forked_from.is_some() {
-            self.carry(BTreeMap::new(), shared_keys::for_fork(task)?);
+        if let Some(Continuation { step, task: next, .. }) = task.header()?.continued() {
+            let parent = ParentStep::new(task.task(), step);
+            work.replaced.push(ReplacedTasks::in_use(parent, Some(next.clone())));
         }
-        // A fork is in another partition, so it cannot share the ledgers of its source.
-        self.add_effects_of(task, self.forked_from.is_some())
+        for listed in task.superseded()? {
+            work.children.extend_from_slice(&listed.children);
+            // Only the rewound task stops them. Another one could stop their replacements instead.
+            let collected = listed.replaced.iter().filter(|it| it.is_collected).cloned();
+            work.replaced.extend(collected.map(|it| ReplacedTasks { is_stopped: false, ..it }));
+        }
+        // A child task reads the lists of its ancestors itself.
+        let is_fork = self.forked_from.is_some();
+        let mut scopes = task.rewound_scopes()?;
+        scopes.retain(|scope| is_fork || *scope == task.task());
+        work.rewound.extend(task.untaken_entries(scopes)?.into_iter().map(|(it, _)| it));
+        let cancellations = task.outstanding_cancellations()?.into_iter();
+        let cancellations = cancellations.filter(|(_, ledger)| is_fork || ledger.is_none());
+        self.superseded.cancelled.extend(cancellations.map(|(entry, _)| entry.clone()));
+        self.superseded.rewound.extend(work.rewound);
+        self.superseded.children.extend(work.children);
+        self.superseded.replaced.extend(work.replaced);
+        Ok(())
     }
 
     /// Returns the steps whose tasks the new task replaces, and whose effects it has yet to read.
@@ -118,124 +123,8 @@ impl Inheritance {
         }
     }
 
-    /// Like [`Self::add_effects`], without the ledgers that the task shares.
-    pub(crate) fn add_own_effects(&mut self, task: &View) -> Result<(), DecideError> {
-        self.add_effects_of(task, false)
-    }
-
-    fn add_effects_of(&mut self, task: &View, with_shared: bool) -> Result<(), DecideError> {
-        let steps: Vec<_> = definitions(task)?.into_iter().filter(|it| !it.finally).collect();
-        let ledgers = ledgers(task, &steps)?;
-        task.require(ledgers.iter().flat_map(|(step, effects)| {
-            effects.iter().flat_map(|(name, effect)| records_of(step, name, effect))
-        }))?;
-        let keys = Vec::from_iter(ledgers.iter().flat_map(|(step, effects)| {
-            effects.iter().map(|(name, it)| (it.key(task.task(), step, name), it.origin.as_ref()))
-        }));
-        let mut gone = task.undone_keys(keys.iter().map(|(key, origin)| (key, *origin)))?;
-        let resent = resent_keys(task, &ledgers)?;
-        gone.extend(resent.iter().cloned());
-        self.remove_undone(task)?;
-        for (step, effects) in ledgers {
-            self.step(step, task.task()).task.clone_from(task.task());
-            for (name, effect) in effects {
-                let is_gone = gone.contains(&effect.key(task.task(), step, &name));
-                if !is_gone && (effect.is_open() || effect.is_confirmed()) {
-                    self.add_effect(task, step, name, effect)?;
-                }
-            }
-        }
-        self.add_superseded(task, &steps, with_shared, &resent)
-    }
-
-    /// Removes the orphaned effects of earlier tasks that `task` has confirmed and undone.
-    fn remove_undone(&mut self, task: &View) -> Result<(), DecideError> {
-        let keys = Vec::from_iter(self.steps.iter().flat_map(|(step, inherited)| {
-            let open = inherited.effects.iter().filter(|(_, effect)| effect.is_open());
-            open.map(|(name, effect)| effect.key(task.task(), step, name))
-        }));
-        let undone = task.undone_keys(keys.iter().map(|key| (key, None)))?;
-        for (step, inherited) in &mut self.steps {
-            inherited.effects.retain(|name, it| !undone.contains(&it.key(task.task(), step, name)));
-        }
-        self.superseded.effects.retain(|it| !undone.contains(&it.key));
-        Ok(())
-    }
-
-    /// Lists the work as superseded too, since the new task may use other step IDs.
-    fn add_superseded(
-        &mut self,
-        task: &View,
-        steps: &[&Definition],
-        with_shared: bool,
-        resent: &BTreeSet<String>,
-    ) -> Result<(), DecideError> {
-        let mut sources = Vec::new();
-        for definition in steps {
-            let (step, state) = (&definition.plan.id, task.step(&definition.plan.id)?);
-            let may_move = definition.added_by.is_some() || state.effects > 0;
-            if may_move && task.has_work_to_supersede(step)? && !state.is_withdrawn() {
-                sources.push(step.clone());
-            }
-        }
-        let mut work = task.work_of(&sources)?;
-        work.effects.retain(|it| it.receipt.is_some() || !resent.contains(&it.key));
-        for SupersededChildren { parent, .. } in &work.children {
-            if task.definition(&parent.step)?.call.is_some() {
-                work.replaced.push(ReplacedTasks::in_use(parent.clone(), None));
-            }
-        }
-        if let Some(Continuation { step, task: next, .. }) = task.header()?.continued() {
-            let parent = ParentStep::new(task.task(), step);
-            work.replaced.push(ReplacedTasks::in_use(parent, Some(next.clone())));
-        }
-        work.effects.extend(task.outstanding_effects(|_| true)?);
-        work.effects.retain(|it| with_shared || it.ledger.is_none());
-        for listed in task.superseded()? {
-            work.children.extend_from_slice(&listed.children);
-            // Only the rewound task stops them. Another one could stop their replacements instead.
-            let collected = listed.replaced.iter().filter(|it| it.is_collected).cloned();
-            work.replaced.extend(collected.map(|it| ReplacedTasks { is_stopped: false, ..it }));
-        }
-        let cancellations = task.outstanding_cancellations()?.into_iter();
-        let cancellations = cancellations.filter(|(_, ledger)| with_shared || ledger.is_none());
-        self.superseded.cancelled.extend(cancellations.map(|(entry, _)| entry.clone()));
-        let mut excluded = task.undone_entries(&work.effects)?;
-        excluded.extend(self.superseded.effects.iter().map(|effect| effect.key.clone()));
-        // If two steps share a receipt, the added one needs the entry, because its ID may change.
-        let planned = steps.iter().filter(|it| it.added_by.is_none()).map(|it| &it.plan.id);
-        let planned = BTreeSet::from_iter(planned);
-        // Among added steps, an entry that a decision has settled must not hide one that is open.
-        work.effects.sort_by_key(|effect| (planned.contains(&effect.step), effect.exact_only));
-        work.effects.retain(|effect| excluded.insert(effect.key.clone()));
-        task.require(work.effects.iter().filter_map(receipt_key))?;
-        for (number, effect) in (self.superseded.effects.len()..).zip(&mut work.effects) {
-            let from = receipt_key(effect);
-            effect.request = requests::of_entry(task, effect)?;
-            effect.is_named = task.is_of_named_step(effect)?;
-            let is_recovered = effect.is_recovered();
-            if let Some(task) = effect.ledger.take().filter(|_| effect.sender.is_none()) {
-                // Its step ID belongs to that task, and may name another effect in the new one.
-                let step = effect.step.clone();
-                effect.sender =
-                    Some(Box::new(Sender { task, step, child: None, kind: None, round: 0 }));
-            }
-            effect.is_copied = is_recovered || effect.sender.is_none();
-            // No effect name contains `~`, so the new task's own receipts cannot replace the copy.
-            let copy = ReceiptLocation::Record(format!("{}~{number}", effect.name));
-            (effect.receipt, effect.revised) = (from.as_ref().map(|_| copy), 0);
-            if let (Some(from), Some(to)) = (from, receipt_key(effect)) {
-                self.copy(task, &from, to)?;
-            }
-        }
-        self.superseded.effects.extend(work.effects);
-        self.superseded.children.extend(work.children);
-        self.superseded.replaced.extend(work.replaced);
-        Ok(())
-    }
-
-    /// Removes the work of steps whose results are kept from the superseded list. `then` is the
-    /// task at the checkpoint.
+    /// Removes the child tasks of steps whose results are kept from the superseded list. `then` is
+    /// the task at the checkpoint.
     pub(super) fn keep_work(&mut self, then: &View) -> Result<(), DecideError> {
         let is_kept = |step: &StepId| self.steps.get(step).is_some_and(|it| it.result.is_some());
         // A call that has run again since then has tasks which the kept result does not cover.
@@ -248,74 +137,46 @@ impl Inheritance {
         self.superseded
             .replaced
             .retain(|it| !is_kept(&it.parent.step) || rerun.contains(&it.parent));
-        self.keep_effects(then)
-    }
-
-    /// Restores the effects that kept steps had at the checkpoint, so that a rewind finds them
-    /// there. The effects of their later runs remain outstanding instead.
-    fn keep_effects(&mut self, then: &View) -> Result<(), DecideError> {
-        let entries = self.superseded.effects.iter();
-        let listed = BTreeSet::from_iter(entries.clone().map(|it| it.key.clone()));
-        let steps = BTreeSet::from_iter(entries.map(|it| &it.step).filter(|it| self.keeps(it)));
-        let steps = Vec::from_iter(steps.into_iter().cloned());
-        let mut work = then.work_of(&steps)?.effects;
-        if self.forked_from.is_some() {
-            let earlier = BTreeSet::from_iter(work.iter().map(|it| (&it.step, &it.key)));
-            for step in &steps {
-                self.remove_effects(then.task(), step, |name, effect| {
-                    let key = effect.key(then.task(), step, name);
-                    listed.contains(&key) && !earlier.contains(&(step, &key))
-                });
-            }
-        }
-        work.retain(|it| listed.contains(&it.key));
-        let mut kept = self.restore_effects(then, work)?;
-        for effect in then.superseded()?.into_iter().flat_map(|listed| &listed.effects) {
-            kept.remove(&effect.key);
-        }
-        for effect in self.superseded.effects.extract_if(.., |effect| kept.contains(&effect.key)) {
-            receipt_key(&effect).map(|key| self.records.remove(&key));
-        }
         Ok(())
     }
 
-    /// Makes steps record effects that they had at the checkpoint, and returns their keys. It skips
-    /// those whose outcome only the ledger knows.
-    fn restore_effects(
-        &mut self,
-        then: &View,
-        entries: Vec<SupersededEffect>,
-    ) -> Result<BTreeSet<String>, DecideError> {
-        let (mut keys, mut replaced) = (BTreeSet::new(), Vec::new());
-        for SupersededEffect { step, name, key, .. } in entries {
-            let current = self.step(&step, then.task()).effects.get(&name);
-            if current.is_none_or(|it| it.key(then.task(), &step, &name) != key) {
-                let confirmed = then.effects(&step)?.remove(&name).filter(Effect::is_confirmed);
-                let Some(effect) = confirmed else { continue };
-                replaced.push((step, name, effect));
-            }
-            keys.insert(key);
+    /// Adds the effects that the kept steps had at the checkpoint, with their receipts.
+    pub(super) fn keep_effects(&mut self, then: &View) -> Result<(), DecideError> {
+        let mut kept = Vec::new();
+        for step in self.kept_steps().filter(|it| then.step(it).is_ok_and(|it| it.effects > 0)) {
+            let effects = then.effects(step)?.into_iter();
+            let sent = effects.filter(|(_, effect)| effect.is_open() || effect.is_confirmed());
+            kept.extend(sent.map(|(name, effect)| (step.clone(), name, effect)));
         }
-        then.require(replaced.iter().flat_map(|(step, name, it)| records_of(step, name, it)))?;
-        for (step, name, effect) in replaced {
-            self.remove_effects(then.task(), &step, |other, _| other == name);
-            self.add_effect(then, &step, name, effect)?;
-        }
-        Ok(keys)
+        then.require(kept.iter().flat_map(|(step, name, it)| records_of(step, name, it)))?;
+        let entries =
+            kept.iter().map(|(step, name, it)| LedgerId::of_key(&it.key(then.task(), step, name)));
+        let entries = BTreeSet::from_iter(entries);
+        self.superseded.rewound.retain(|it| !entries.contains(&it.entry));
+        kept.into_iter()
+            .try_for_each(|(step, name, effect)| self.add_effect(then, &step, name, effect))
     }
 
-    /// Removes some of a step's inherited effects, with their requests and receipts.
-    fn remove_effects(
-        &mut self,
-        source: &TaskId,
-        step: &StepId,
-        is_removed: impl Fn(&str, &Effect) -> bool,
-    ) {
-        let effects = &mut self.step(step, source).effects;
-        let removed = effects.extract_if(.., |name, effect| is_removed(name, effect));
-        for key in Vec::from_iter(removed.flat_map(|(name, it)| records_of(step, &name, &it))) {
-            self.records.remove(&key);
+    /// Removes the kept effects that have since been undone, or are known not to have happened.
+    pub fn remove_undone(&mut self, source: &View) -> Result<(), DecideError> {
+        let mut kept = BTreeMap::new();
+        for (step, inherited) in &self.steps {
+            for (name, effect) in &inherited.effects {
+                let entry = LedgerId::of_key(&effect.key(source.task(), step, name));
+                kept.insert(entry, (step.clone(), name.clone()));
+            }
         }
+        let entries = source.entries(&source.job()?, kept.keys())?.into_iter();
+        for entry in
+            entries.filter(|it| matches!(it.status, EntryStatus::Undone | EntryStatus::NotSent))
+        {
+            let (step, name) = &kept[&Entry::id(entry)];
+            let effect = self.step(step, source.task()).effects.remove(name);
+            for key in effect.iter().flat_map(|effect| records_of(step, name, effect)) {
+                self.records.remove(&key);
+            }
+        }
+        Ok(())
     }
 
     fn add_effect(
@@ -341,20 +202,12 @@ impl Inheritance {
                     *receipt_sha256 = digest;
                 }
             }
-            EffectStatus::InFlight if !task.header()?.state.is_final() => {
-                let why = format!("effect `{name}` of step `{step}` is being sent; try again soon");
-                return Err(CommandRejection::ForkRefused(why).into());
-            }
             EffectStatus::InFlight => {
                 effect.status = EffectStatus::Uncertain { since: effect.intended_at };
             }
             EffectStatus::Uncertain { .. } | EffectStatus::NotApplied { .. } => {}
         }
-        let root = task.meta()?.parent.as_ref().and_then(|link| link.ancestors.first());
-        let is_replaced = root.is_some() && root == self.root.as_ref();
-        let is_orphaned = is_replaced && effect.is_open() && task.header()?.state.is_final();
-        let effect = Effect { is_orphaned, ..effect.handed_down(task.task()) };
-        self.step(step, task.task()).effects.insert(name, effect);
+        self.step(step, task.task()).effects.insert(name, effect.handed_down(task.task()));
         Ok(())
     }
 }

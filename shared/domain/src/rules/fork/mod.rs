@@ -1,8 +1,7 @@
 //! Computes what a fork inherits: the plan, step outcomes and side effects.
 //!
 //! Steps that had finished at the checkpoint keep their outcomes without running. The others run,
-//! but inherit the effects sent since then, so that no request is sent twice. A replacement child
-//! task inherits only the effects.
+//! and find the effects of the source in the ledger that both share.
 
 mod effects;
 pub mod eligibility;
@@ -10,7 +9,6 @@ pub(crate) mod inherit;
 mod journals;
 pub mod predecessors;
 mod undone;
-pub(crate) mod unrestored;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +17,13 @@ use crate::canonical::digest_of;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::{EffectClass, OnFailure, Plan, StepPlan};
-use crate::rules::effects::shared_keys;
 use crate::state::event::{Change, LineageChange};
 use crate::state::lease::Lease;
 use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
 use crate::state::record::{
     CHILDREN_CHUNK, CarriedState, Definition, Dependent, Effects, ForkOrigin, GivenInput,
-    InheritedDefinition, InheritedResult, InheritedStep, Key, Lineage, Meta, Record, RetryKey,
-    SkipReason, StepState, StepStatus, WorkspaceHead,
+    InheritedDefinition, InheritedResult, InheritedStep, Key, Lineage, Meta, Record, SkipReason,
+    StepState, StepStatus, WorkspaceHead,
 };
 use crate::state::superseded::Superseded;
 use crate::state::view::View;
@@ -48,8 +45,6 @@ pub struct Inheritance {
     pub carried: Option<Box<CarriedState>>,
     /// The reason to cancel it at once, because a person has cancelled the task that it replaces.
     pub cancelled: Option<String>,
-    /// While a child task's inheritance is being read, the root of its tree.
-    pub root: Option<TaskId>,
     steps: BTreeMap<StepId, InheritedStep>,
     /// Work that the new task must not repeat under other step IDs.
     superseded: Superseded,
@@ -77,21 +72,10 @@ impl Inheritance {
         Self { lineage, records, ..Self::default() }
     }
 
-    pub(crate) fn carry(
-        &mut self,
-        published: BTreeMap<String, serde_json::Value>,
-        retry_keys: Vec<RetryKey>,
-    ) {
-        if !published.is_empty() || !retry_keys.is_empty() {
-            let carried = self.carried.get_or_insert_default();
-            carried.published.extend(published);
-            carried.retry_keys.extend(retry_keys);
+    pub(crate) fn carry(&mut self, published: BTreeMap<String, serde_json::Value>) {
+        if !published.is_empty() {
+            self.carried.get_or_insert_default().published.extend(published);
         }
-    }
-
-    /// Returns one of the records to store with the new task.
-    pub(crate) fn record(&self, key: &Key) -> Option<&Record> {
-        self.records.get(key)
     }
 
     /// Returns the events with which the new task joins its job.
@@ -308,7 +292,7 @@ impl Inheritance {
             return Err(CommandRejection::ForkRefused(why).into());
         }
         self.workspace.clone_from(&task.header()?.workspace);
-        self.carry(task.published()?.carried, shared_keys::for_restored(task)?);
+        self.carry(task.published()?.carried);
         let planned: BTreeSet<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
         let definitions = definitions(task)?;
         task.require(definitions.iter().map(|it| Key::Step(it.plan.id.clone())))?;
@@ -321,6 +305,7 @@ impl Inheritance {
             if counts(definition, &state) {
                 keys.push(Key::Output(step.clone(), state.round));
                 keys.extend(state.input_key(step));
+                keys.extend((state.effects > 0).then(|| Key::Effects(step.clone())));
                 keys.extend((state.result > 0).then_some(Key::Result(state.result)));
             }
         }
@@ -356,6 +341,7 @@ impl Inheritance {
                 self.add_result(task, definition, &state)?;
             }
         }
+        self.keep_effects(task)?;
         self.keep_work(task)?;
         for (by, definitions) in added {
             self.add_definitions(task, plan, &by, &definitions)?;
@@ -395,7 +381,9 @@ impl Inheritance {
             sources: task.sources_read_by(state)?,
             child_starts: child_starts(task, definition, state)?,
         };
-        self.step(step, task.task()).result = Some(Box::new(result));
+        let inherited = self.step(step, task.task());
+        inherited.task.clone_from(task.task());
+        inherited.result = Some(Box::new(result));
         Ok(())
     }
 

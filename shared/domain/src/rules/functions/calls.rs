@@ -7,13 +7,12 @@ use serde_json::{Value, json};
 use super::adoption::{self, Progress};
 use super::sdk::{SdkSupport, invalid};
 use super::turns;
-use super::{cancel, cleanup, closures, mismatch, publications};
+use super::{cleanup, closures, mismatch, publications};
 use crate::error::DecideError;
 use crate::plan::definition::{HandlerDefinition, HandlerSet};
 use crate::plan::read::STEPS_MAX;
 use crate::plan::{EffectClass, Join, OnFailure, StepPlan, Uses};
 use crate::rules::decision::{Decision, DecisionContext};
-use crate::rules::effects::retry_lookup;
 use crate::rules::policy;
 use crate::rules::steps::step_tree::AddedStep;
 use crate::rules::steps::{added_steps, transitions};
@@ -79,30 +78,6 @@ impl Caller<'_> {
         let own = self.definition(&call.plan).filter(|own| !own.is_function());
         policy::strengthen(view, call, own, self.definition(&function.plan))
     }
-
-    /// Returns the handlers of outstanding effects that the worker no longer defines. If its
-    /// announcement has expired, that may be any of them.
-    fn removed_handlers(
-        &self,
-        view: &View,
-        function: &Definition,
-        call: &StepPlan,
-    ) -> Result<BTreeSet<String>, DecideError> {
-        let mut removed = BTreeSet::new();
-        let has_definitions = self.definition(&function.plan).is_some();
-        let (Some(handlers), true) =
-            (self.handlers, has_definitions && call.effect_class() != EffectClass::None)
-        else {
-            return Ok(removed);
-        };
-        let is_missing = |name: &str| handlers.definitions().may_lack(name, &function.plan.queue);
-        for effect in view.outstanding_effects(|it| is_missing(&it.handler))? {
-            if view.is_of_named_step(&effect)? {
-                removed.insert(effect.handler);
-            }
-        }
-        Ok(removed)
-    }
 }
 
 pub(super) fn add(
@@ -145,7 +120,6 @@ pub(super) fn add(
         Err(mismatch) => return Ok(mismatch),
     };
     check_limits(view, function, &new)?;
-    preload_retries(view, &new)?;
     let (mut steps, mut refused) = (Vec::with_capacity(new.len()), Vec::new());
     let (mut values, mut has_read) = (Vec::new(), false);
     for (index, call) in new.iter().enumerate() {
@@ -167,10 +141,8 @@ pub(super) fn add(
         let version = StepVersion { definition, needs: Vec::new() };
         steps.push(AddedStep { index, version, waits: 0 });
     }
-    let abandoned = cancel::abandon_overtaken(view, &function.plan.id, &mut steps)?;
     let mut decision = added_steps::store(view, function, steps)?
         .map_err(|mut errors| invalid(errors.remove(0).message))?;
-    decision.changes.splice(0..0, abandoned);
     decision.changes.extend(adopted.into_iter().chain(updates).chain(refused));
     if let Some(target) = function.plan.id.cleanup_target() {
         for call in new.iter().filter(|it| it.call.kind != CallKind::Value) {
@@ -179,16 +151,6 @@ pub(super) fn add(
         }
     }
     record_values(view, values, decision)
-}
-
-fn preload_retries(view: &View, new: &[&NewCall]) -> Result<(), DecideError> {
-    if view.header()?.lineage().key_sources.is_empty() {
-        return Ok(());
-    }
-    new.iter().try_for_each(|NewCall { plan, call, .. }| {
-        let definition = Definition { call: Some(call.clone()), ..Definition::new(plan.clone()) };
-        retry_lookup::preload_declared(view, &definition)
-    })
 }
 
 fn record_values(
@@ -313,8 +275,6 @@ fn define(
     if is_first && view.is_new_function(&function.plan.id)? {
         call.start.clone_from(&sdk.start);
     }
-    call.cancellations = view.function(&function.plan.id)?.cancellations;
-    call.may_replace = caller.removed_handlers(view, function, &plan)?;
     call.is_cleanup = call.kind != CallKind::Value
         && sdk.cleanup.iter().flatten().any(|name| name.as_str() == plan.uses.as_str());
     if is_first && sdk.cleanup != view.function(&function.plan.id)?.cleanup {

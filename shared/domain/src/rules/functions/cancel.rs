@@ -9,12 +9,10 @@ use crate::rules::attempts::end_attempt;
 use crate::rules::attempts::running;
 use crate::rules::children::{self, LeaveReason};
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
-use crate::rules::effects::cancelled_calls::is_made_below;
-use crate::rules::steps::step_tree::AddedStep;
 use crate::state::event::{Change, JournalChange};
 use crate::state::hold::HoldReason;
 use crate::state::outcome::{Failure, FailureClass};
-use crate::state::record::{CallEnd, Phase, SkipReason, StepStatus};
+use crate::state::record::{Phase, SkipReason, StepStatus};
 use crate::state::view::View;
 
 /// The maximum number of waiting calls that one commit cancels.
@@ -45,46 +43,6 @@ pub(super) fn abandon(
     let calls = with_effects(view, function, calls, Fate::Abandoned)?.into_iter().cloned();
     let abandoned = calls.map(|call| JournalChange::Abandoned { step: function.clone(), call });
     Ok(abandoned.map(Change::JournalChanged).collect())
-}
-
-/// Abandons the child tasks that have lost a race and have made one of the new calls. The others
-/// are left alone, because code that reports their progress awaits them again.
-pub(super) fn abandon_overtaken(
-    view: &View,
-    function: &StepId,
-    new: &mut [AddedStep],
-) -> Result<Vec<Change>, DecideError> {
-    let mut repeated = Vec::new();
-    for definition in new.iter_mut().map(|it| &mut it.version.definition) {
-        let overtaken = definition.call.as_mut().map(|it| std::mem::take(&mut it.overtakes));
-        for id in overtaken.into_iter().flatten() {
-            if let Some(earlier) = view.definition_of(view.task(), &id)?
-                && is_made_below(view, view.task(), earlier, definition)?
-            {
-                repeated.push(id);
-            }
-        }
-    }
-    let changes = abandon(view, function, &repeated)?;
-    for call in new.iter_mut().filter_map(|it| it.version.definition.call.as_mut()) {
-        call.cancellations += changes.len() as u32;
-    }
-    Ok(changes)
-}
-
-/// Returns a child task's call that has settled although the code takes it for open. Its effects
-/// are listed only once the code reports that it has not read the result.
-pub(super) fn settled_overtaken<'c>(
-    view: &View,
-    mut overtaken: impl Iterator<Item = &'c StepId> + Clone,
-) -> Result<Option<&'c StepId>, DecideError> {
-    view.require_steps(overtaken.clone())?;
-    Ok(overtaken.find(|id| {
-        view.step(id).is_ok_and(|it| {
-            matches!(it.status, StepStatus::Succeeded { .. })
-                && CallEnd::of(&it).cancellation.is_none()
-        })
-    }))
 }
 
 /// What happens to a call whose result the code no longer waits for.
@@ -120,7 +78,7 @@ fn with_effects<'c>(
                 children.join != Join::None && (may_start || state.children.is_some())
             }),
         };
-        let is_new = !state.is_withdrawn() && CallEnd::of(&state).cancellation.is_none();
+        let is_new = !state.is_withdrawn() && !state.is_abandoned();
         if may_send && is_new && definition.called_by() == Some(function) {
             found.push(call);
         }

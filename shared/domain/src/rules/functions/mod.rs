@@ -172,14 +172,7 @@ fn act(
     let (at, received, handlers) = (&request.at, request.received, request.handlers.as_deref());
     let caller = calls::Caller { at, sdk: &request.sdk, handlers, received };
     match &request.action {
-        FunctionAction::Call(new) => {
-            match cancel::settled_overtaken(view, new.iter().flat_map(|it| &it.call.overtakes))? {
-                Some(call) => {
-                    end_attempt::hand_back(view, at, &format!("`{call}` has ended"), given)
-                }
-                None => calls::add(view, function, claim, new, &caller, given),
-            }
-        }
+        FunctionAction::Call(new) => calls::add(view, function, claim, new, &caller, given),
         FunctionAction::Cancel(calls) => {
             let progress = Progress { cancelled: calls, received, ..Progress::default() };
             let changes = adoption::decide(view, function, claim, &progress, given)?;

@@ -11,41 +11,32 @@ use std::collections::BTreeMap;
 
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
-use crate::rules::attempts::running;
 use crate::rules::decision::Decision;
-use crate::rules::effects::{child_repeats, manual, repeated_starts, retries, shared_keys};
+use crate::rules::effects::manual;
+use crate::rules::effects::repeats;
 use crate::state::event::{Change, Collected, LineageChange};
-use crate::state::record::{
-    CarriedState, Chain, ChildPosition, ContinuationStage, Key, Phase, Record, RetryKey,
-};
-use crate::state::superseded::{CancelledTask, ParentStep, SupersededEffect};
-use crate::state::view::{Attempt, View};
+use crate::state::ledger::RewoundEntry;
+use crate::state::record::{CarriedState, Chain, ContinuationStage, Key, Phase, Record};
+use crate::state::superseded::{CancelledTask, ParentStep};
+use crate::state::view::View;
 use crate::time::Time;
 
 pub use self::continuation::awaited_generation;
 pub use self::replacement::{
     ChildRestart, cancelled_again, carried_back, child_restart, collect_cancellations,
-    collect_effects, count_collected_effects, describe_cancellation, detached_tasks,
-    is_cancelled_rerun, is_collected_by_rewind, is_uncollected, needs_detached, needs_replaced,
-    outlives_replacement, replaced_tasks, sources_of_calls,
+    count_rewound_effects, describe_cancellation, detached_tasks, is_cancelled_rerun,
+    is_collected_by_rewind, is_uncollected, needs_detached, needs_replaced, outlives_replacement,
+    replaced_tasks, rewound_effects, sources_of_calls,
 };
 pub use self::successor::{Successor, after_turn, child_lineage, job_lease, successor};
-pub use crate::rules::effects::child_repeats::{
-    discarded_child, keys_of_successful_calls, may_repeat_child, may_repeat_starts, may_repeat_turn,
-};
-pub use crate::rules::effects::forgotten_tasks::{is_overtaken, keys_to_share, pending_starts};
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
-pub use crate::rules::effects::repeated_starts::keys_of_starts;
-pub use crate::rules::effects::shared_keys::{
-    keys_for_parent, may_have_failed_calls, may_leave_keys,
-};
 
 /// A command that links a task to the other tasks of its job.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LineageCommand {
     /// This successor exists. Later generations need the task's records if it is pinned.
     Continued { successor: TaskId, is_pinned: bool },
-    /// Add effects of replaced tasks to the ledger.
+    /// List effects of replaced tasks, which the rerun is expected to take.
     Collect(Box<Collection>),
     /// Let steps start again, unless more tasks were replaced in the meantime.
     FinishCollection,
@@ -62,16 +53,6 @@ pub enum LineageCommand {
     CompletedManually,
     /// Another task of the job has resent this step's uncertain effect under this key.
     EffectResent { step: StepId, name: String, key: String, by: TaskId },
-    /// An ended child task has left these keys.
-    ListChildKeys(ChildPosition, Vec<RetryKey>),
-    /// This turn has ended early in this round, and leaves these keys to the next one.
-    ListTurnKeys(u32, Vec<RetryKey>),
-    /// The detached task that this one may repeat has ended, and has left these keys.
-    ListEarlierKeys { keys: Vec<RetryKey>, is_last: bool },
-    /// The code that has started this task has forgotten it, and is about to use this key.
-    ListLaterKey(Box<RetryKey>),
-    /// A forgotten task has started the request of this attempt, which was claimed just now.
-    HoldOvertaken(Attempt),
     /// Keep an ended task until this time.
     Retain(Time),
     /// The child tasks of a step have read these versions of data sources.
@@ -83,8 +64,8 @@ pub enum LineageCommand {
 pub struct Collection {
     /// The task's round when the replaced tasks were read.
     pub round: u32,
-    pub effects: Vec<SupersededEffect>,
-    /// Copies of their receipts, and the payloads of carried signals.
+    pub rewound: Vec<RewoundEntry>,
+    /// The payloads of carried signals.
     pub records: Vec<(Key, Record)>,
     /// The steps whose tasks have no more effects.
     pub finished: Vec<ParentStep>,
@@ -97,11 +78,7 @@ pub struct Collection {
     pub is_abandoned: bool,
 }
 
-pub(crate) fn decide(
-    view: &View,
-    command: &LineageCommand,
-    now: Time,
-) -> Result<Decision, DecideError> {
+pub(crate) fn decide(view: &View, command: &LineageCommand) -> Result<Decision, DecideError> {
     let header = view.header()?;
     let lineage = header.lineage();
     let change = match command {
@@ -131,19 +108,8 @@ pub(crate) fn decide(
         }
         LineageCommand::CompletedManually => return manual::record_task(view),
         LineageCommand::EffectResent { step, name, key, by } => {
-            retries::transfer(view, step, name, key, by)?
+            repeats::transfer(view, step, name, key, Some(by))?
         }
-        LineageCommand::ListChildKeys(child, keys) => shared_keys::from_child(view, child, keys)?,
-        LineageCommand::ListTurnKeys(round, keys) => {
-            child_repeats::list_in_turn(view, *round, keys)?
-        }
-        LineageCommand::ListEarlierKeys { keys, is_last } => {
-            return repeated_starts::list_keys(view, keys, *is_last);
-        }
-        LineageCommand::ListLaterKey(key) => {
-            child_repeats::list_once(view, std::slice::from_ref(key))?
-        }
-        LineageCommand::HoldOvertaken(at) => return hold_overtaken(view, at, now),
         LineageCommand::Retain(until) => header
             .remove_at
             .filter(|at| at < until)
@@ -160,18 +126,9 @@ pub(crate) fn decide(
     Ok(Vec::from_iter(change.map(Change::from)).into())
 }
 
-/// Holds an [overtaken](is_overtaken) idempotent call, whose claim has not reached its worker.
-fn hold_overtaken(view: &View, at: &Attempt, now: Time) -> Result<Decision, DecideError> {
-    let (_, state) = view.attempt(at)?;
-    match retries::hold_at_claim(view, view.definition(&at.step)?, &state, now)? {
-        Some(held) => running::end_at_intent(view, at, retries::MAY_REPEAT, held),
-        None => Ok(Decision::unchanged()),
-    }
-}
-
 /// Adds effects only while their tasks are still listed, so that none is added again once matched.
 fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError> {
-    let Collection { round, effects, records, finished, mut cancelled, carried, is_abandoned } =
+    let Collection { round, rewound, records, finished, mut cancelled, carried, is_abandoned } =
         collection.clone();
     // The next turn does not rerun an ending one, so a task that it starts is new work.
     if matches!(view.header()?.phase, Phase::Finally { .. }) {
@@ -179,13 +136,12 @@ fn collect(view: &View, collection: &Collection) -> Result<Decision, DecideError
     }
     let listed = replaced_tasks(view)?;
     let is_listed = |step: &StepId| listed.iter().any(|it| it.parent.step == *step);
-    let mut steps = effects.iter().map(|it| &it.step).chain(finished.iter().map(|it| &it.step));
+    let mut steps = rewound.iter().map(|it| &it.step).chain(finished.iter().map(|it| &it.step));
     if round != view.header()?.round || listed.is_empty() || !steps.all(is_listed) {
         return Ok(Decision::unchanged());
     }
-    let mut changes = retries::moved_to_collected(view, &effects)?;
-    changes
-        .push(LineageChange::EffectsCollected(Collected { effects, finished, cancelled }).into());
+    let changes =
+        vec![LineageChange::EffectsCollected(Collected { rewound, finished, cancelled }).into()];
     let mut decision = Decision { changes, payloads: records };
     if let Some(mut carried) = carried {
         successor::renumber_signals(view, &mut carried, &mut decision.payloads)?;

@@ -1,7 +1,7 @@
 //! The tasks that a rewind replaces: child tasks, detached tasks and successors.
 //!
-//! The rewound task starts nothing until they have ended and their effects are in its ledger. Its
-//! new run, and the tasks that this starts, are then matched with those effects by content.
+//! The rewound task starts nothing until they have ended. It lists their effects, so that a changed
+//! request is noticed, and their cancellations, so that those stay in force.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,16 +11,16 @@ use crate::error::DecideError;
 use crate::ids::{Principal, StepId, TaskId};
 use crate::plan::Plan;
 use crate::rules::effects::superseded::has_tasks_in_source;
-use crate::rules::fork::Inheritance;
 use crate::state::hold::REWIND_ADVICE;
+use crate::state::ledger::{Entry, EntryStatus, LedgerId, RewoundEntry};
 use crate::state::record::{
     CHILDREN_CHUNK, CarriedState, ChildPosition, Header, JoinStatus, Key, ParentLink, Phase,
     Record, Restart, Signals, TaskOutcome,
 };
-use crate::state::superseded::{
-    CancelledTask, ReceiptLocation, ReplacedTasks, Sender, SupersededEffect, shard_of, start_digest,
-};
-use crate::state::view::{View, receipt_key};
+use crate::state::superseded::ParentStep;
+use crate::state::superseded::{CancelledTask, ReplacedTasks, shard_of, start_digest};
+use crate::state::view::View;
+use crate::state::view::call_digest;
 use crate::time::{Span, Time};
 
 /// Returns the steps whose tasks have yet to be stopped or collected.
@@ -69,42 +69,34 @@ pub fn sources_of_calls(view: &View, steps: &[StepId]) -> Result<Vec<TaskId>, De
     Ok(sources)
 }
 
-/// Turns the effects of a replaced task into entries of the ledger that replaces it, each with a
-/// copy of its receipt.
-pub fn collect_effects(
+/// Describes the effects of a replaced task for the task that replaces it.
+pub fn rewound_effects(
     task: &View,
     replaced: &ReplacedTasks,
-) -> Result<Vec<(SupersededEffect, Records)>, DecideError> {
-    let mut inherited = Inheritance::default();
-    inherited.add_own_effects(task)?;
-    let (kind, mut entries) = (&task.meta()?.kind, Vec::new());
-    for effect in inherited.superseded().into_iter().flat_map(|list| &list.effects) {
-        let receipt = receipt_key(effect).and_then(|key| inherited.record(&key));
-        let sender = effect.sender.as_deref();
-        let mut entry = SupersededEffect {
-            step: replaced.parent.step.clone(),
-            sender: Some(Box::new(Sender {
-                task: sender.map_or(task.task(), |it| &it.task).clone(),
-                step: sender.map_or(&effect.step, |it| &it.step).clone(),
-                child: replaced.parent.child.clone(),
-                kind: sender.map_or(Some(kind), |it| it.kind.as_ref()).cloned(),
-                round: replaced.round,
-            })),
-            is_copied: effect.is_recovered(),
-            ..effect.clone()
-        };
-        // No effect name contains `~`, so the task's own receipts cannot replace the copy.
-        entry.receipt = receipt.map(|_| ReceiptLocation::Record(format!("~{}", entry.id())));
-        let copy = receipt_key(&entry).zip(receipt.cloned());
-        entries.push((entry, Vec::from_iter(copy)));
+) -> Result<Vec<RewoundEntry>, DecideError> {
+    let ParentStep { task: parent, step, .. } = &replaced.parent;
+    let mut entries = task.rewound_entries(task.step_ids()?.into_iter())?;
+    // The list of a conversation, or of a chain that is being rewound, stays in force.
+    if task.rewound_scope()? == task.task() {
+        entries.extend(task.untaken_entries([task.task()])?.into_iter().map(|(it, _)| it));
     }
-    Ok(entries)
+    let call = task.definition_of(parent, step)?.map(|it| call_digest(&it.plan));
+    let call = LedgerId::of(&call);
+    Ok(entries
+        .into_iter()
+        .map(|it| RewoundEntry { step: step.clone(), call: call.clone(), ..it })
+        .collect())
 }
 
-/// Counts the confirmed effects that a task has collected from others, and no step has taken.
-pub fn count_collected_effects(view: &View) -> Result<u32, DecideError> {
-    let effects = view.outstanding_effects(|it| it.sender.is_some() && it.receipt.is_some())?;
-    Ok(effects.iter().filter(|it| it.ledger.is_none()).count() as u32)
+/// Counts the confirmed effects that earlier rewinds of a turn's conversation have taken from other
+/// turns, and that no step has taken since.
+pub fn count_rewound_effects(turn: &View) -> Result<u32, DecideError> {
+    let untaken = turn.untaken_entries([turn.rewound_scope()?])?;
+    let is_counted = |(rewound, entry): &&(RewoundEntry, &Entry)| {
+        entry.status == EntryStatus::Confirmed
+            && entry.holders.iter().all(|it| it.task != rewound.task)
+    };
+    Ok(untaken.iter().filter(is_counted).count() as u32)
 }
 
 /// Returns what the last replaced generation has spent and received since `rewound` continued.

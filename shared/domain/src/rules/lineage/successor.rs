@@ -9,14 +9,13 @@ use crate::flow::TaskPermit;
 use crate::ids::{StepId, TaskId};
 use crate::plan::flow::TaskFlow;
 use crate::plan::{ChildrenPlan, Deadline, Join, Plan, TREE_DEPTH_MAX, TimeSpec, Uses};
-use crate::rules::effects::{repeated_starts, shared_keys};
 use crate::rules::fork::Inheritance;
 use crate::rules::steps::signal::awaited;
 use crate::rules::tasks::submit::Submission;
 use crate::state::lease::LeaseState;
 use crate::state::record::{
     CALLBACK_SIGNAL, CarriedState, Chain, ContinuationStage, ContinueOptions, Definition,
-    KeptSignal, Key, Lineage, Payload, Record, Restart, Signals, StepStatus, TaskState,
+    KeptSignal, Key, Lineage, Payload, Record, Restart, Signals, StepStatus,
 };
 use crate::state::record::{Header, WorkspaceHead};
 use crate::state::view::View;
@@ -56,9 +55,10 @@ pub fn successor(
     // The preview of an undo names the forks of the generations that it visits.
     let has_forks = chain.undo_next.is_some() && !view.forks()?.is_empty();
     let has_undo = header.undo_top > 0 || has_undo_below || has_forks || !chain.replaced.is_empty();
-    let (retry_keys, key_sources) = shared_keys::for_successor(view)?;
     let mut lineage = Lineage {
-        key_sources,
+        job: Some(view.job()?),
+        source: header.lineage().source.clone(),
+        reruns: reruns(view)?,
         chain: Some(Chain {
             generation: chain.generation + 1,
             previous: Some(view.task().clone()),
@@ -72,8 +72,6 @@ pub fn successor(
         conversation_budget: header.lineage().conversation_budget.clone(),
         starters: header.lineage().starters.clone(),
         ledgers: open_ledgers(view)?,
-        repeats: header.lineage().repeats.clone(),
-        finishes_work: header.lineage().finishes_work,
         ..Lineage::default()
     };
     // The task is not told when one of its child tasks starts a detached task.
@@ -89,7 +87,7 @@ pub fn successor(
     let permit = header.permits.iter().find(|it| it.is_whole_task).zip(children.plan.steps.first());
     let permit =
         permit.map(|(it, main)| TaskPermit { step: main.id.clone(), round: None, ..it.clone() });
-    let carried = CarriedState { signals, published, retry_keys, permit, ..carried(view)? };
+    let carried = CarriedState { signals, published, permit, ..carried(view)? };
     inherited.carried = Some(Box::new(carried));
     inherited.workspace = carried_workspace(header);
     let submission = Submission {
@@ -119,14 +117,14 @@ fn carried_workspace(header: &Header) -> Option<Box<WorkspaceHead>> {
     })
 }
 
-/// Returns what a turn inherits from the previous one: its workspace, published values, retry keys
-/// and outstanding effects.
+/// Returns what a turn inherits from the previous one: its workspace and published values, and
+/// what earlier rewinds have left.
 pub fn after_turn(previous: &View, lineage: Lineage) -> Result<Inheritance, DecideError> {
-    let (retry_keys, key_sources) = shared_keys::for_successor(previous)?;
-    let lineage = Lineage { ledgers: open_ledgers(previous)?, key_sources, ..lineage };
+    let lineage =
+        Lineage { ledgers: open_ledgers(previous)?, reruns: reruns(previous)?, ..lineage };
     let mut inherited = Inheritance::of_lineage(lineage, Vec::new());
     inherited.workspace = carried_workspace(previous.header()?);
-    inherited.carry(previous.published()?.values(), retry_keys);
+    inherited.carry(previous.published()?.values());
     Ok(inherited)
 }
 
@@ -296,15 +294,15 @@ pub(super) fn renumber_signals(
     Ok(())
 }
 
-/// Returns the ledgers, including the task's own, that have outstanding effects or cancellations.
+/// Returns the tasks, including this one, that list outstanding cancellations.
 fn open_ledgers(view: &View) -> Result<Vec<TaskId>, DecideError> {
-    let outstanding = view.outstanding_effects(|_| true)?.into_iter();
-    let outstanding = outstanding.chain(view.inherited_effects(|_| true)?);
-    let ledgers = outstanding.map(|it| it.ledger.unwrap_or_else(|| view.task().clone()));
-    let mut ledgers = BTreeSet::from_iter(ledgers);
     let cancellations = view.outstanding_cancellations()?.into_iter();
-    ledgers.extend(cancellations.map(|(_, ledger)| ledger.unwrap_or(view.task()).clone()));
-    Ok(Vec::from_iter(ledgers))
+    let ledgers = cancellations.map(|(_, ledger)| ledger.unwrap_or(view.task()).clone());
+    Ok(Vec::from_iter(BTreeSet::from_iter(ledgers)))
+}
+
+fn reruns(view: &View) -> Result<Vec<TaskId>, DecideError> {
+    Ok(view.rewound_scopes()?.into_iter().cloned().collect())
 }
 
 /// Returns the lineage of the tasks that a step starts, unless they need none.
@@ -316,8 +314,7 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
         conversation_budget: own.conversation_budget.clone(),
         starters: own.starters.clone(),
         ledgers: own.ledgers.clone(),
-        key_sources: shared_keys::for_child(parent, definition)?,
-        repeats: repeated_starts::for_child(parent, step)?,
+        reruns: reruns(parent)?,
         restart: own.restart.as_ref().map(|it| Restart { step: None, at: it.at }),
         kept_at: own.kept_at,
         ..Lineage::default()
@@ -327,16 +324,6 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
     if header.has_superseded && definition.call.is_some() {
         lineage.ledgers = open_ledgers(parent)?;
     }
-    lineage.finishes_work = match definition.replaces.as_ref().and_then(|it| it.child.as_ref()) {
-        Some(earlier) => !lineage.ledgers.is_empty() && !has_completed(parent, earlier)?,
-        None => own.finishes_work,
-    };
-    // A key moves to its task's ledger if the failed call gets a receipt.
-    for source in lineage.key_sources.iter().filter(|it| it.keys_until.is_some()) {
-        if source.call.is_some() && !lineage.ledgers.contains(&source.task) {
-            lineage.ledgers.push(source.task.clone());
-        }
-    }
     if definition.plan.uses.children().is_some_and(|plan| plan.join == Join::None) {
         let has_budget = |(_, lease): &(&TaskId, &LeaseState)| lease.has_budget();
         let budgets = parent.leases()?.into_iter().filter(has_budget).rev();
@@ -345,10 +332,4 @@ pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, De
         lineage.budgets.truncate(TREE_DEPTH_MAX);
     }
     Ok(Some(lineage).filter(|it| *it != Lineage::default()))
-}
-
-/// Returns true if a task has done all its work, without leaving any to a successor.
-fn has_completed(view: &View, task: &TaskId) -> Result<bool, DecideError> {
-    Ok(matches!(view.get(&view.key_of(task, Key::Header))?, Some(Record::Header(header))
-        if header.state == TaskState::Completed && header.continued().is_none()))
 }

@@ -6,10 +6,9 @@ use crate::error::{CommandRejection, DecideError};
 use crate::plan::Join;
 use crate::queries::rewind_plan::{RewoundTasks, TasksChoice};
 use crate::rules::effects::superseded::has_tasks_in_source;
-use crate::rules::functions::build_rule::is_mismatched;
 use crate::state::event::{Change, LineageChange};
 use crate::state::record::{Key, Turn};
-use crate::state::record::{Phase, Restart, StepState};
+use crate::state::record::{Phase, Restart};
 use crate::state::superseded::{ParentStep, ReplacedTasks};
 use crate::state::view::View;
 use crate::time::{Span, Time};
@@ -87,12 +86,6 @@ pub(super) fn changes(
     if rewound.iter().any(|it| it.choice == TasksChoice::Keep) {
         changes.push(LineageChange::TasksKept { kept_at: now });
     }
-    for function in &scope.journals.affected {
-        let state = view.step(function)?;
-        let is_removed = is_mismatched(&state) || is_waiting_for_build(&state);
-        let call = state.function.as_ref().and_then(|it| it.mismatch.clone());
-        changes.extend(call.filter(|_| is_removed).map(|call| LineageChange::CallRemoved { call }));
-    }
     Ok(changes.into_iter().map(Change::from).collect())
 }
 
@@ -108,11 +101,6 @@ fn has_inherited_tasks(view: &View, scope: &RewindScope) -> Result<bool, DecideE
         }
     }
     Ok(false)
-}
-
-/// Returns true for a function that another build could not replay. That build may run it next.
-fn is_waiting_for_build(state: &StepState) -> bool {
-    state.function.as_ref().is_some_and(|it| !it.incompatible.is_empty())
 }
 
 fn rewind_turn(

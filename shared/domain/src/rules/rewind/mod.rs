@@ -27,7 +27,6 @@ use self::rewound_tasks::TasksSelection;
 use self::target::RewindTarget;
 use super::effects::superseded;
 use super::effects::undo::{self, UndoProgress};
-use super::fork::unrestored::unrestored_effects;
 use super::steps::foreign_callbacks;
 use super::steps::step_tree::StepTree;
 use super::stop;
@@ -112,9 +111,7 @@ pub(super) fn decide(
     for step in scope.affected() {
         check_step(view, step, given)?;
     }
-    if let Some(why) = unrestored_effects(view, scope.affected())? {
-        return Err(CommandRejection::RewindRefused(why).into());
-    }
+
     let is_correction = matches!(wanted.to, RewindTarget::Input(..) | RewindTarget::Output(..));
     let retried = if is_correction { BTreeSet::new() } else { first };
     foreign_callbacks::check_rewind(view, &retried, &Vec::from_iter(scope.affected()))?;

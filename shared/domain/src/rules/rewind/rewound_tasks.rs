@@ -4,7 +4,7 @@
 //! - `keep` detaches them and restarts all children.
 //! - `adopt` reuses them and restarts only those that did not complete.
 //!
-//! A restarted child inherits its predecessor's side effects and does not resend them.
+//! A restarted child takes the receipts of its predecessor from the ledger.
 
 use std::collections::BTreeMap;
 

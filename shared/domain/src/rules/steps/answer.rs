@@ -8,18 +8,18 @@ use crate::ids::StepId;
 use crate::rules::approvals::ask;
 use crate::rules::attempts::end_attempt;
 use crate::rules::decision::{Decision, DecisionContext, digest};
-use crate::rules::effects::{repeats, retries, superseded, undo};
+use crate::rules::effects::repeats::Answered;
+use crate::rules::effects::{repeats, superseded, undo};
 use crate::rules::steps::transitions;
 use crate::rules::tasks::verify;
 use crate::rules::{approvals, children, effects, leases, rewind, sources, stop};
-use crate::state::event::{Change, Collected, EffectsSuperseded, JournalChange, LineageChange};
-use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
+use crate::state::event::{Change, JournalChange};
+use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, truncate};
 use crate::state::record::{
-    Effect, Key, NotAppliedReason, Payload, Phase, Record, SentRequest, SkipReason, StepGroup,
-    StepStatus, StopMode, TaskOutcome,
+    Key, NotAppliedReason, Payload, Phase, Record, SkipReason, StepGroup, StepStatus, StopMode,
+    TaskOutcome,
 };
-use crate::state::superseded::SupersededEffect;
 use crate::state::view::View;
 
 /// An operator's answer to a hold.
@@ -210,7 +210,6 @@ fn settle_effect(
         changes.extend(restart_undo_allowance(view, given)?);
     }
     changes.push(truth);
-    changes.extend(retries::withdraw_key(view, step, &name, effect)?.filter(|_| happened));
     changes.extend(effects::made_own(step, &name, effect).filter(|_| !happened));
     changes.extend(effects::released(view, step, &name, happened, given)?);
     let key = Key::Receipt(step.clone(), name, generation);
@@ -264,131 +263,42 @@ fn keep_journal(
     Ok(changes)
 }
 
-/// Fails a step whose effect has been undone since it was held. `keep` must neither send it nor
-/// return its receipt.
-fn fail_if_undone(
-    view: &View,
-    step: &StepId,
-    hold: &Hold,
-    given: &DecisionContext,
-) -> Result<Option<Decision>, DecideError> {
-    let Some(earlier) = &hold.repeats else { return Ok(None) };
-    let key = &earlier.key;
-    if !view.undone_entries([&**earlier])?.contains(key) {
-        return Ok(None);
-    }
-    let why = format!("effect `{key}` cannot be kept, because it has since been undone");
-    let (definition, state) = (view.definition(step)?, view.step(step)?);
-    let class = FailureClass::Permanent;
-    end_attempt::fail_permanently(view, definition, &state, class, &why, given).map(Some)
-}
-
-/// Applies the answer to a changed effect request.
+/// Applies the answer to a request that may repeat an earlier effect.
 fn resolve_changed_request(
     view: &View,
     step: &StepId,
     hold: &Hold,
     answer: Answer,
-    mut changes: Vec<Change>,
+    changes: Vec<Change>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    view.require([Key::Effects(step.clone())])?;
-    let hold = &repeats::refreshed(view, step, hold)?;
-    let Some(held) = &hold.effect else { return Ok(changes.into()) };
-    let answer = if retries::is_ruled_out(view, hold)? { Answer::SendAlso } else { answer };
-    let own = view.effects(step)?.remove(&held.name);
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    if let (Answer::Keep, Some(failed)) = (answer, fail_if_undone(view, step, hold, given)?) {
-        changes.extend(failed.changes);
-        return Ok(Decision { changes, ..failed });
-    }
-    if let (Answer::Keep, Some(resent)) = (answer, retries::keep(view, step, hold)?) {
-        let ready = transitions::ready(view, definition, &state, given.now, ReadyReason::Restarted);
-        changes.extend(resent.into_iter().chain([ready?]));
-        return Ok(changes.into());
-    }
-    let own_ref = own.as_ref().map(|own| view.effect_ref(step, &held.name, own));
-    let is_confirmed = own.as_ref().is_some_and(Effect::is_confirmed);
-    let (step, name) = (step.clone(), held.name.clone());
-    let is_own = |it: &SupersededEffect| {
-        it.ledger.is_none()
-            && is_confirmed
-            && own_ref.as_ref().is_some_and(|own| it.is_exactly(own))
-    };
-    let repeated = hold.repeats.as_deref().filter(|it| answer != Answer::Keep || !is_own(it));
-    let keeps_own = repeated.is_none() && answer == Answer::Keep;
-    if let Some(own) = own.as_ref().filter(|own| own.is_confirmed() && !keeps_own) {
-        // The ledger forgets the earlier generation, and the new one may never be sent.
-        let earlier = EffectsSuperseded { steps: vec![step.clone()], inherited_sha256: None };
-        changes.push(Change::EffectsSuperseded(earlier));
-        if answer == Answer::SendAlso {
-            let was_shown = repeated.is_none_or(is_own);
-            changes.extend(reopen_effect(view, &step, &name, own, was_shown)?);
+    let ready = transitions::ready(view, definition, &state, given.now, ReadyReason::Restarted)?;
+    let (answered, next) = match repeats::answer(view, definition, &state, hold, answer)? {
+        Answered::Kept(answered) => (answered, ready.into()),
+        Answered::Completed(mut answered, receipt) => {
+            answered.changes.push(ready);
+            (answered, transitions::succeeded(definition, &state, receipt))
         }
-    }
-    let request_sha256 = held.request_sha256.clone().unwrap_or_default();
-    // The ID of a call may have shifted, so a later call may still make the earlier request.
-    let may_shift = keeps_own && hold.repeats.is_none() && definition.call.is_some();
-    let listed = match own_ref.as_ref().filter(|_| may_shift) {
-        Some(own) => view
-            .outstanding_effects(|it| it.is_exactly(own))?
-            .into_iter()
-            .find(|it| it.ledger.is_none()),
-        None => None,
-    };
-    let mut decision = match repeated.or(listed.as_ref()) {
-        Some(earlier) => repeats::decide(view, &step, held, earlier, answer)?,
-        None if keeps_own => {
-            let sent_request = own.as_ref().map(|own| sent_request(own, held));
-            Change::ReceiptReused { step, name, request_sha256, sent_request }.into()
+        Answered::SendsAlso(answered, Some(sent_at))
+            if let Some(renewal) =
+                approvals::renewal_to_resend(view, definition, &state, sent_at)? =>
+        {
+            (answered, ask::renew(view, definition, &state, renewal, given)?.into())
         }
-        None => Decision::unchanged(),
+        Answered::SendsAlso(answered, _) => (answered, ready.into()),
+        Answered::Undone(key) => {
+            let why = format!("effect `{key}` cannot be kept, because it has since been undone");
+            let class = FailureClass::Permanent;
+            let failed =
+                end_attempt::fail_permanently(view, definition, &state, class, &why, given)?;
+            (Decision::unchanged(), failed)
+        }
     };
-    changes.append(&mut decision.changes);
-    let sent_at = hold.repeats.as_ref().map(|it| it.at).or(own.map(|it| it.intended_at));
-    if let (Answer::SendAlso, Some(sent_at)) = (answer, sent_at)
-        && let Some(renewal) = approvals::renewal_to_resend(view, definition, &state, sent_at)?
-    {
-        changes.extend(ask::renew(view, definition, &state, renewal, given)?);
-    } else {
-        let reason = ReadyReason::Restarted;
-        changes.push(transitions::ready(view, definition, &state, given.now, reason)?);
-    }
-    let mut decision = Decision { changes, ..decision };
-    if answer == Answer::Keep {
-        repeats::complete_from_receipt(view, &definition.plan.id, hold, &mut decision)?;
-    }
+    let mut decision = Decision::from(changes);
+    decision.append(answered);
+    decision.append(next);
     Ok(decision)
-}
-
-/// Lets a step send its confirmed effect again. That settles the earlier request, so it is listed
-/// again unless the operator `was_shown` it.
-fn reopen_effect(
-    view: &View,
-    step: &StepId,
-    name: &str,
-    own: &Effect,
-    was_shown: bool,
-) -> Result<Vec<Change>, DecideError> {
-    let mut changes = vec![Change::EffectReopened {
-        step: step.clone(),
-        name: name.to_owned(),
-        generation: own.generation + 1,
-        is_ruled_out: false,
-    }];
-    if !was_shown {
-        let mut effects = view.work_of(std::slice::from_ref(step))?.effects;
-        effects.retain(|it| it.name == name);
-        let listed = Collected { effects, finished: Vec::new(), cancelled: Vec::new() };
-        changes.push(LineageChange::EffectsCollected(listed).into());
-    }
-    Ok(changes)
-}
-
-/// Returns the request that a step's own receipt confirms, as its hold has shown it.
-fn sent_request(own: &Effect, held: &HeldEffect) -> Box<SentRequest> {
-    let shown = held.requests.as_ref().and_then(|it| it.earlier.clone());
-    Box::new(SentRequest { sha256: own.sent_sha256().to_owned(), shown })
 }
 
 /// Finds the hold that an answer is for.

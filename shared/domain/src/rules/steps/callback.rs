@@ -228,7 +228,7 @@ struct Sends {
 impl Sends {
     fn of(view: &View, call: &StepId) -> Result<Self, DecideError> {
         let (mut sends, header) = (Self::default(), view.header()?);
-        let is_first = header.round <= 1 && !header.has_ledger();
+        let is_first = header.round <= 1 && !header.is_rerun();
         if (is_first && view.meta()?.forked_from.is_none())
             || view.get(&Key::Definition(call.clone()))?.is_none()
         {

@@ -8,7 +8,7 @@ use crate::rules::approvals::ask;
 use crate::rules::attempts::end_attempt;
 use crate::rules::children::tree;
 use crate::rules::decision::{Decision, DecisionContext};
-use crate::rules::effects::cancelled_calls;
+use crate::rules::effects::holds;
 use crate::rules::steps::transitions;
 use crate::rules::{flow, leases, stop};
 use crate::state::event::Change;
@@ -186,7 +186,7 @@ fn recheck_cancelled_call(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    Ok(match cancelled_calls::hold(view, definition, hold.since, given.now)? {
+    Ok(match holds::still_waiting(view, hold, given.now)? {
         Some(hold) => Change::StepHeld { step: step.clone(), hold },
         None if definition.plan.uses.children().is_some() => {
             Change::StepReopened { step: step.clone() }

@@ -272,9 +272,6 @@ fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
     let plan = &submission.plan;
     let outer = submission.parent.as_ref().map_or(&[][..], |parent| &parent.guards);
     let mut guards = guards::guards_of(&plan.steps, outer, |_| None);
-    // A step that runs does not get the receipts of another handler that had the same ID.
-    let effects = inherited_work(submission).into_iter().flat_map(|work| &work.effects);
-    let senders: BTreeMap<&StepId, &str> = effects.map(|it| (&it.step, &*it.handler)).collect();
     let mut records = Vec::new();
     for (steps, finally) in [(&plan.steps, false), (&plan.finally, true)] {
         let counts: BTreeMap<&StepId, u32> =
@@ -296,8 +293,6 @@ fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
                 .collect();
             let templated = submission.templated.contains(&step.id);
             let redo = redo_set(steps, step);
-            let is_sender = senders.get(&step.id).is_none_or(|it| *it == step.uses.as_str());
-            let inherits = |it: &Inheritance| it.keeps(&step.id) || is_sender && it.knows(&step.id);
             let base = Definition {
                 needs_count: count(step.needs.len()),
                 finally,
@@ -305,7 +300,7 @@ fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
                 templated,
                 effects_allowed: submission.ceiling.effects.clone(),
                 approve: plan.approve.clone(),
-                inherits: submission.inherited.as_deref().is_some_and(inherits),
+                inherits: submission.inherited.as_deref().is_some_and(|it| it.knows(&step.id)),
                 guards: guards.remove(&step.id).unwrap_or_default(),
                 follows_rerun: inherited_work(submission).is_some(),
                 ..Definition::new(step.clone())

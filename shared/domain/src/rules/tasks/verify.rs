@@ -5,11 +5,12 @@ use serde_json::Value;
 use super::results;
 use crate::error::DecideError;
 use crate::rules::decision::{Decision, DecisionContext};
-use crate::rules::effects::superseded;
 use crate::rules::flow;
 use crate::rules::functions::cleanup;
+use crate::rules::functions::turns;
 use crate::rules::lineage::continuation;
 use crate::state::event::Change;
+use crate::state::event::LineageChange;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{Key, Payload, Phase, TaskOutcome};
 use crate::state::view::View;
@@ -60,8 +61,8 @@ pub(crate) fn unresolved_message(count: u32) -> String {
     )
 }
 
-/// Starts the `finally` and cleanup steps, or ends the task if none is left. A turn first lists the
-/// effects that its state does not record.
+/// Starts the `finally` and cleanup steps, or ends the task if none is left. A turn first records
+/// if it has not saved its state, which then lacks its effects.
 pub(crate) fn finish(
     view: &View,
     ending: TaskOutcome,
@@ -69,13 +70,12 @@ pub(crate) fn finish(
 ) -> Result<Decision, DecideError> {
     let header = view.header()?;
     let mut decision = cleanup::add_steps(view)?;
-    if !decision.changes.is_empty() {
-        decision.changes.splice(..0, superseded::abandon_calls(view)?);
-    }
+
     let has_finally = header.finally_open > 0 || header.cleans_again;
     let awaits_finally = has_finally && !flow::is_withdrawn(view)?;
-    if decision.changes.is_empty() && !awaits_finally {
-        decision.changes = superseded::abandon_unsaved_turn(view)?;
+    let has_work = header.effects + header.children > 0;
+    if decision.changes.is_empty() && !awaits_finally && has_work && turns::has_yet_to_save(view)? {
+        decision.changes.push(LineageChange::TurnUnsaved.into());
     }
     if !decision.changes.is_empty() || awaits_finally {
         if !matches!(header.phase, Phase::Finally { .. }) {

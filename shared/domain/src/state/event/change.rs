@@ -146,7 +146,7 @@ pub enum Change {
     StepsRevised(StepsRevised),
     /// Effects were listed that later steps must not repeat.
     EffectsSuperseded(EffectsSuperseded),
-    /// An operator decided whether a step repeats a superseded effect.
+    /// The ledger or an operator decided whether a step repeats an earlier effect.
     RepeatDecided(RepeatDecided),
     /// An attempt failed.
     AttemptFailed {
@@ -242,7 +242,7 @@ pub enum Change {
     /// An effect is known not to have happened.
     #[serde(rename = "effect_not_landed")]
     EffectNotApplied { step: StepId, name: String, generation: u32, how: NotAppliedReason },
-    /// A receipt was reused: for a changed request by decision, or for a superseded effect.
+    /// A receipt was reused: for a changed request by decision, or by a later run of its step.
     #[serde(rename = "effect_kept")]
     ReceiptReused {
         step: StepId,
@@ -262,6 +262,9 @@ pub enum Change {
         /// True if another task's request is known not to have happened. The generation stays.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_ruled_out: bool,
+        /// True if no operator has decided: the earlier effect only makes way for another one.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_set_aside: bool,
     },
     /// A step is about to start child tasks.
     ChildrenPlanned {

@@ -1,13 +1,14 @@
 //! Events that link a task to the other tasks of its job.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::IntentRecord;
 use crate::ids::{StepId, TaskId};
-use crate::state::record::{CarriedState, KeyHolder, Lineage, Restart, RetryKey};
-use crate::state::superseded::{CancelledTask, ParentStep, ReplacedTasks, SupersededEffect};
+use crate::state::ledger::RewoundEntry;
+use crate::state::record::{CarriedState, Lineage, Restart};
+use crate::state::superseded::{CancelledTask, ParentStep, ReplacedTasks};
 use crate::time::Time;
 
 /// A change of a task's [`Lineage`].
@@ -32,7 +33,7 @@ pub enum LineageChange {
     LeftBudgets,
     /// A rewind has replaced tasks that it started.
     TasksReplaced { tasks: Vec<ReplacedTasks> },
-    /// The effects of replaced tasks are outstanding.
+    /// The rerun is expected to take these effects of replaced tasks.
     EffectsCollected(Collected),
     /// Nothing is left to collect.
     CollectionFinished,
@@ -44,25 +45,8 @@ pub enum LineageChange {
     TasksKept { kept_at: Time },
     /// A call differs from the one whose child tasks a rewind has adopted, and starts its own.
     AdoptionWithdrawn { call: StepId },
-    /// A rewind has withdrawn a call that the code no longer makes.
-    CallRemoved { call: StepId },
-    /// The code may repeat this call: it has failed, or has kept a retry's receipt or an empty one.
-    FailedCallListed {
-        call: StepId,
-        /// The digest of its arguments, if its request also has captured values.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        args_sha256: Option<String>,
-    },
     /// A call takes over an uncertain effect, to resend it under the same key.
     KeyReused(Box<KeyReused>),
-    /// No other call can take a key from these tasks: it is being resent, or is in a ledger now.
-    KeyTaken { holder: KeyHolder, tasks: BTreeSet<TaskId>, is_resent: bool },
-    /// An ended child task has left these keys, or the task that this one may repeat, or this turn
-    /// after it has ended early.
-    #[serde(rename = "child_keys_listed")]
-    KeysListed { keys: Vec<RetryKey> },
-    /// The task that this one may repeat has ended, and its keys are listed.
-    StartChecked,
     /// Another call has taken over this step's uncertain effect.
     EffectMoved {
         step: StepId,
@@ -89,6 +73,10 @@ pub enum LineageChange {
     RetentionExtended { until: Time },
     /// The child tasks of a step have read these versions of data sources, since these times.
     ChildSourcesRead { step: StepId, sources: BTreeMap<String, (String, Time)> },
+    /// Bookkeeping of formats before 28, which the ledger has replaced.
+    #[serde(alias = "call_removed", alias = "failed_call_listed", alias = "key_taken")]
+    #[serde(alias = "child_keys_listed", alias = "start_checked")]
+    KeysListed {},
 }
 
 /// An effect that continues under the idempotency key of an earlier call.
@@ -98,9 +86,6 @@ pub struct KeyReused {
     pub name: String,
     pub intent: IntentRecord,
     pub key: String,
-    /// The ledger entry that it settles, if another task had sent the effect.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub entry: Option<Box<SupersededEffect>>,
     /// The other task of the job, and its step, that no longer owns the effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<(TaskId, StepId)>,
@@ -110,7 +95,7 @@ pub struct KeyReused {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Collected {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub effects: Vec<SupersededEffect>,
+    pub rewound: Vec<RewoundEntry>,
     /// The steps whose tasks have no more effects to collect. Each names its latest child task.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub finished: Vec<ParentStep>,

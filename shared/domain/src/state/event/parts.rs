@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use crate::amounts::Amounts;
 use crate::ids::{Principal, StepId, TaskId, WorkerId};
 use crate::state::lease::Lease;
+use crate::state::ledger::EarlierEffect;
 use crate::state::outcome::{ArtifactSummary, FailureClass};
 use crate::state::record::{
     AddedStepsReset, EffectClass, KeptSignal, SentRequest, StepStatus, TaskOutcome, is_zero,
     is_zero_u64,
 };
-use crate::state::superseded::SupersededEffect;
 use crate::time::Time;
 
 /// The recorded intent to send a side effect.
@@ -309,7 +309,7 @@ pub struct EffectsSuperseded {
     pub inherited_sha256: Option<String>,
 }
 
-/// The decision about an effect that may repeat a superseded one.
+/// The decision about an effect that may repeat an earlier one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepeatDecided {
     /// The step that was about to send the effect.
@@ -319,12 +319,11 @@ pub struct RepeatDecided {
     pub generation: u32,
     /// The digest of its request.
     pub request_sha256: String,
-    /// The superseded effect.
-    pub earlier: Box<SupersededEffect>,
+    pub earlier: Box<EarlierEffect>,
     /// The digest of the receipt that the step reuses; `None` if it sends the effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt_sha256: Option<String>,
-    /// Set if the decision does not rule out that another step repeats the superseded effect.
+    /// Set if the decision does not rule out that another step repeats the earlier effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remains: Option<Remainder>,
     /// Whether the step takes the earlier effect's idempotency key with its receipt.
@@ -333,9 +332,12 @@ pub struct RepeatDecided {
     /// The request that the reused receipt confirms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent_request: Option<Box<SentRequest>>,
+    /// The task that reports the effect as its own, if the step shows that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<TaskId>,
 }
 
-/// The requests that still count as repeats of a superseded effect after a decision about it.
+/// The requests that still count as repeats of an earlier effect after a decision about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Remainder {

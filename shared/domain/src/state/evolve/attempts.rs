@@ -1,14 +1,12 @@
 //! Applies step changes from readiness to the outcome of an attempt.
 
 use super::lease::{AttemptResult, SpentAttempt};
-use super::{effects, enter_status, functions, lease, leave_status, settle, superseded, timers};
+use super::{effects, enter_status, functions, lease, leave_status, settle, timers};
 use crate::amounts::{Amounts, USD};
 use crate::error::DecideError;
 use crate::ids::{Build, Principal, StepId, WorkerId};
 use crate::state::event::{Change, ClaimRenewal, Event, LateResult, Suspension};
-use crate::state::record::{
-    Claim, EffectClass, Key, LastAttempt, LastFailure, MAIN_EFFECT, Record, StepStatus,
-};
+use crate::state::record::{Claim, Key, LastAttempt, LastFailure, Record, StepStatus};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -74,6 +72,7 @@ pub(super) fn step_claimed(
     claim: &Claim,
 ) -> Result<(), DecideError> {
     view.put(Key::Claim(step.clone()), Some(Record::Claim(claim.clone())))?;
+    super::ledger::claimed(view, step, claim)?;
     lease::reserve(view, step, claim)
 }
 
@@ -122,9 +121,7 @@ pub(super) fn step_succeeded(view: &mut View, event: &Event) -> Result<(), Decid
     attempt_ended(view, step, ran, at, &meters.with_usd(*cost_usd_micros))?;
     lease::count_idle(view, checkpoint.is_some())?;
     effects::mark_uncertain(view, step, attempt, at)?;
-    if view.definition(step)?.plan.effect_class() != EffectClass::None {
-        superseded::reused(view, step, MAIN_EFFECT)?;
-    }
+
     view.edit_step(step, |state| state.details = None)?;
     if let Some(name) = checkpoint {
         functions::checkpoint_passed(view, step, name)?;

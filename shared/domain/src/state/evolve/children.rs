@@ -228,7 +228,7 @@ pub(super) fn ended(view: &mut View, event: &Event) -> Result<(), DecideError> {
             children.join = JoinStatus::Reached;
         }
     })?;
-    super::functions::cancellation_ended(view, step)
+    Ok(())
 }
 
 /// Records the outcomes of a run of child tasks, chunk by chunk.

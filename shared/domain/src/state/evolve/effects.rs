@@ -1,14 +1,14 @@
 //! Updates a step's side effects and their counts.
 
-use super::{retry_keys, superseded};
+use super::ledger;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::event::{Change, Event, IntentRecord, KeyReused, RepeatDecided};
+use crate::state::ledger::{EarlierEffect, Role};
 use crate::state::record::{
     Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
     Record, UndoOf,
 };
-use crate::state::superseded::{EffectRef, SupersededEffect};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -24,13 +24,14 @@ pub(super) fn effect_intended(view: &mut View, event: &Event) -> Result<(), Deci
     let intended_after_stop = view.gate()?.stop.is_some();
     let effect = intended(event.at, *generation, intent, times);
     let repeated = view.effects(step)?.get(name).is_some_and(Effect::is_open);
-    put(view, step, name, Effect { repeated, intended_after_stop, ..effect })
+    put(view, step, name, Effect { repeated, intended_after_stop, ..effect })?;
+    ledger::held(view, step, name, Role::Sent, event.at)
 }
 
 /// Applies an event that records the outcome of an effect.
 pub(super) fn outcome(view: &mut View, event: &Event) -> Result<(), DecideError> {
     match &event.change {
-        Change::RepeatDecided(decided) => superseded::decided(view, event.at, decided),
+        Change::RepeatDecided(decided) => repeat_decided(view, event.at, decided),
         Change::EffectUncertain { .. } => effect_uncertain(view, event),
         Change::EffectConfirmed { .. } => effect_confirmed(view, event),
         Change::EffectNotApplied { .. } => effect_not_applied(view, event),
@@ -48,7 +49,8 @@ pub(super) fn effect_uncertain(view: &mut View, event: &Event) -> Result<(), Dec
     let at = event.at;
     let effect = intended(at, *generation, intent, [at, at]);
     let status = EffectStatus::Uncertain { since: at };
-    put(view, step, MAIN_EFFECT, Effect { status, ..effect })
+    put(view, step, MAIN_EFFECT, Effect { status, ..effect })?;
+    ledger::held(view, step, MAIN_EFFECT, Role::Sent, at)
 }
 
 pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), DecideError> {
@@ -58,7 +60,6 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
         return Ok(());
     };
     let at = event.at;
-    retry_keys::resolved(view, step, name)?;
     if let Some(intent) = intent {
         let effect = intended(at, *generation, intent, [at, at]);
         put(view, step, name, effect)?;
@@ -84,7 +85,11 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
         } else if effect.is_manual {
             effect.inherited += 1;
         }
-    })
+    })?;
+    match intent {
+        Some(_) => ledger::held(view, step, name, Role::Sent, at),
+        None => ledger::confirmed(view, step, name, at),
+    }
 }
 
 /// Makes an orphaned effect this task's own. Returns its key, or that of a retried call.
@@ -102,27 +107,15 @@ fn take_over(view: &mut View, step: &StepId, name: &str) -> Result<Option<String
 }
 
 pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::EffectNotApplied { step, name, how, generation } = &event.change else {
+    let Change::EffectNotApplied { step, name, how, .. } = &event.change else {
         return Ok(());
     };
-    retry_keys::resolved(view, step, name)?;
-    superseded::remove(view, &current(view, step, name, *generation)?)?;
+    ledger::not_sent(view, step, name)?;
     let (at, how) = (event.at, *how);
     edit(view, step, name, |effect| match effect.is_confirmed() {
         true => next_generation(effect, at, how),
         false => effect.status = EffectStatus::NotApplied { at, how },
     })
-}
-
-/// Identifies the effect that an event is about to change.
-fn current<'a>(
-    view: &View,
-    step: &'a StepId,
-    name: &'a str,
-    generation: u32,
-) -> Result<EffectRef<'a>, DecideError> {
-    let key = view.effects(step)?.get(name).map(|it| it.key(view.task(), step, name));
-    Ok(EffectRef { step, name, generation: Some(generation), key: key.unwrap_or_default() })
 }
 
 /// Makes a confirmed effect one that has yet to be sent, under a new key.
@@ -143,19 +136,27 @@ pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), Decid
             effect.sent_request.clone_from(sent_request);
         }
     })?;
-    superseded::reused(view, step, name)
+    ledger::held(view, step, name, Role::Took, event.at)
 }
 
 /// Starts a new generation of a confirmed effect, so that it can be sent again under a new key.
 pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::EffectReopened { step, name, generation, is_ruled_out } = &event.change else {
+    let Change::EffectReopened { step, name, generation, is_ruled_out, is_set_aside } =
+        &event.change
+    else {
         return Ok(());
     };
     if *is_ruled_out {
         return edit(view, step, name, Effect::use_own_key);
     }
     let (at, generation) = (event.at, *generation);
-    superseded::sent_also(view, step, name, &current(view, step, name, generation - 1)?)?;
+    if let Some(earlier) = view.effects(step)?.get(name).filter(|_| !is_set_aside) {
+        let key = earlier.key(view.task(), step, name);
+        ledger::sent_also(view, step, name, &key, Role::Replaced, at)?;
+        if view.header()?.has_superseded {
+            view.edit_step(step, |state| state.allowed_repeats.push(name.clone()))?;
+        }
+    }
     edit(view, step, name, |effect| {
         effect.generation = generation;
         effect.use_own_key();
@@ -165,16 +166,6 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
 
 /// Marks a confirmed effect as undone, so that its step sends it again under a new key.
 pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<(), DecideError> {
-    let (key, generation) = (of.key(view.task()), Some(of.generation));
-    let undone = EffectRef { step: &of.step, name: &of.name, generation, key: key.clone() };
-    superseded::remove(view, &undone)?;
-    // Rewound steps that had taken its receipt must not use it again.
-    let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
-    let holders = Vec::from_iter(listed.filter(|it| it.key == key && it.sender.is_none()).cloned());
-    for holder in holders {
-        superseded::remove(view, &holder.to_ref())?;
-        give_up_receipt(view, &holder, at)?;
-    }
     edit(view, &of.step, &of.name, |effect| {
         if effect.is_confirmed() && effect.generation == of.generation {
             next_generation(effect, at, NotAppliedReason::Undone);
@@ -183,7 +174,7 @@ pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<()
 }
 
 /// Starts a new generation of a step's confirmed effects, because its ID now calls another
-/// handler, which must not get their receipts. They remain listed as superseded.
+/// handler, which must not get their receipts. They remain in the ledger.
 pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     update(view, step, |effects| {
         for effect in effects.values_mut().filter(|effect| effect.is_confirmed()) {
@@ -192,16 +183,36 @@ pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), Dec
     })
 }
 
-/// Starts a new generation of an effect whose receipt another step has taken or undone, so that its
-/// own step does not use the receipt.
-pub(super) fn give_up_receipt(
-    view: &mut View,
-    earlier: &SupersededEffect,
-    at: Time,
-) -> Result<(), DecideError> {
-    let is_current = view.is_current_effect(earlier)?;
-    edit(view, &earlier.step, &earlier.name, |effect| {
-        if effect.is_confirmed() && is_current {
+/// Lets a step take the receipt of an earlier effect, or send its own besides that.
+fn repeat_decided(view: &mut View, at: Time, event: &RepeatDecided) -> Result<(), DecideError> {
+    let RepeatDecided { step, name, earlier, .. } = event;
+    let Some(receipt_sha256) = &event.receipt_sha256 else {
+        let is_same = event.request_sha256 == earlier.request_sha256;
+        let role = if is_same { Role::Took } else { Role::Replaced };
+        ledger::sent_also(view, step, name, &earlier.key, role, at)?;
+        return view.edit_step(step, |state| state.allowed_repeats.push(name.clone()));
+    };
+    if earlier.is_local() && event.takes_key && event.remains.is_none() && earlier.step != *step {
+        give_up_receipt(view, earlier, at)?;
+    }
+    adopt(view, at, event, receipt_sha256)?;
+    ledger::held(view, step, name, Role::Took, at)
+}
+
+/// Starts a new generation of a withdrawn step's effect, because another step has its receipt.
+fn give_up_receipt(view: &mut View, earlier: &EarlierEffect, at: Time) -> Result<(), DecideError> {
+    let EarlierEffect { step, name, .. } = earlier;
+    view.require_steps([step])?;
+    if !view.step(step).is_ok_and(|state| state.is_withdrawn()) {
+        return Ok(());
+    }
+    let task = view.task().clone();
+    edit(view, step, name, |effect| {
+        let is_same = match earlier.stored.is_copied {
+            true => effect.key(&task, step, name) == earlier.key,
+            false => effect.generation == earlier.generation,
+        };
+        if effect.is_confirmed() && is_same {
             next_generation(effect, at, NotAppliedReason::NotSent);
         }
     })
@@ -214,12 +225,9 @@ pub(super) fn transfer_key(
     name: &str,
     at: Time,
 ) -> Result<(), DecideError> {
-    let Some(effect) = view.effects(step)?.remove(name).filter(Effect::is_open) else {
+    if !view.effects(step)?.get(name).is_some_and(Effect::is_open) {
         return Ok(());
-    };
-    let own = view.effect_ref(step, name, &effect);
-    retry_keys::resolved(view, step, name)?;
-    superseded::remove(view, &own)?;
+    }
     edit(view, step, name, |effect| {
         next_generation(effect, at, NotAppliedReason::Moved);
         effect.inherited += 1;
@@ -242,11 +250,12 @@ pub(super) fn take_key(view: &mut View, event: &KeyReused, at: Time) -> Result<(
             ..intended(at, generation, &event.intent, [at; 2])
         };
         effects.insert(event.name.clone(), effect);
-    })
+    })?;
+    ledger::held(view, &event.step, &event.name, Role::Sent, at)
 }
 
-/// Confirms an effect with the receipt of a superseded one. It is counted and undone only there.
-pub(super) fn adopt(
+/// Confirms an effect with the receipt of an earlier one. It is counted and undone only there.
+fn adopt(
     view: &mut View,
     at: Time,
     event: &RepeatDecided,
@@ -264,7 +273,8 @@ pub(super) fn adopt(
         says: Some(format!("reuses the receipt of {}", earlier.key)),
         is_manual: earlier.is_manual,
     };
-    let (receipt_sha256, origin) = (receipt_sha256.to_owned(), Some(view.task().clone()));
+    let receipt_sha256 = receipt_sha256.to_owned();
+    let origin = event.origin.clone().or_else(|| Some(view.task().clone()));
     let status =
         EffectStatus::Confirmed { at, receipt_sha256, output_round: None, confirmation: None };
     let reused_key = event.takes_key.then(|| earlier.key.clone());
@@ -272,7 +282,7 @@ pub(super) fn adopt(
         let inherited = effects.get(name).map_or(0, |was| was.inherited) + 1;
         let effect = intended(earlier.at, *generation, &intent, [earlier.at; 2]);
         let sent_request = event.sent_request.clone();
-        let is_retry = earlier.is_retry;
+        let is_retry = earlier.stored.is_retry;
         let effect =
             Effect { status, sent_request, origin, reused_key, is_retry, inherited, ..effect };
         effects.insert(name.clone(), effect);

@@ -9,10 +9,8 @@ use crate::ids::StepId;
 use crate::plan::Uses;
 use crate::state::event::JournalChange;
 use crate::state::record::TurnCall;
-use crate::state::record::{
-    CallKind, CancellingCall, FunctionState, JOURNAL_CHUNK, Key, Record, StepStatus,
-};
-use crate::state::view::{FollowUp, View, call_digest};
+use crate::state::record::{CallKind, FunctionState, JOURNAL_CHUNK, Key, Record, StepStatus};
+use crate::state::view::{FollowUp, View};
 use crate::time::Time;
 
 fn edit(
@@ -104,7 +102,6 @@ pub(super) fn call_settled(view: &mut View, step: &StepId, at: Time) -> Result<(
     let Some(function) = view.definition(step)?.called_by().cloned() else { return Ok(()) };
     let position = view.function(&function)?.length;
     view.edit_step(step, |state| state.position = Some(position))?;
-    cancellation_ended(view, step)?;
     append(view, &function, step)?;
     published::call_settled(view, &function, step)?;
     if view.definition(step)?.awaited_callback().is_some() {
@@ -244,43 +241,12 @@ pub(super) fn journal_changed(
                 function.inline.retain(|open| open != call);
             })
         }
-        JournalChange::Cancelled { step, call } => {
-            let is_child = view.definition(call)?.plan.uses.children().is_some();
-            discarded(view, step, call, is_child)
+        JournalChange::Cancelled { step, call } | JournalChange::Abandoned { step, call } => {
+            let number = view.function(step)?.cancellations + 1;
+            view.edit_step(call, |state| state.cancellation = Some((state.round, number)))?;
+            edit(view, step, |function| function.cancellations = number)
         }
-        JournalChange::Abandoned { step, call } => discarded(view, step, call, false),
     }
-}
-
-/// A cancelled child task ends soon, so it `delays_all` effects. An abandoned one may run for days.
-fn discarded(
-    view: &mut View,
-    step: &StepId,
-    call: &StepId,
-    delays_all: bool,
-) -> Result<(), DecideError> {
-    let (plan, number) = (&view.definition(call)?.plan, view.function(step)?.cancellations + 1);
-    let call_sha256 = (!delays_all).then(|| call_digest(plan));
-    let is_active = view.step(call)?.is_active();
-    view.edit_step(call, |state| state.cancellation = Some((state.round, number)))?;
-    edit(view, step, |function| {
-        function.cancellations = number;
-        function.cancelling.extend(is_active.then(|| CancellingCall {
-            call: call.clone(),
-            number,
-            call_sha256,
-        }));
-    })
-}
-
-/// Forgets a cancelled call once its attempts and its child task have ended.
-pub(super) fn cancellation_ended(view: &mut View, call: &StepId) -> Result<(), DecideError> {
-    let state = view.step(call)?;
-    if state.cancellation.is_none() || state.is_active() {
-        return Ok(());
-    }
-    let Some(function) = view.definition(call)?.called_by().cloned() else { return Ok(()) };
-    edit(view, &function, |function| function.cancelling.retain(|it| it.call != *call))
 }
 
 /// Records the task's last named checkpoint, and its next action if a function gave it one.

@@ -1,8 +1,10 @@
 //! Applies inherited state and records a task's forks.
 
+use super::ledger;
 use super::{effects, functions, settle, sources};
 use crate::error::DecideError;
 use crate::state::event::{Forking, Inheriting};
+use crate::state::ledger::Role;
 use crate::state::record::{FORKS_KEPT_MAX, Fork, Key, Record, StepStatus};
 use crate::state::view::{FollowUp, View};
 use crate::time::Time;
@@ -23,16 +25,20 @@ pub(super) fn step_inherited(
         }
         state.amended = state.amended.take().or(inherited.amended.map(Box::new));
     })?;
+    for name in inherited.effects.keys() {
+        match inheriting.settled {
+            Some(_) => ledger::held(view, step, name, Role::Took, at)?,
+            // The step runs again, so its effects are those of an earlier run.
+            None => ledger::held_in_round(view, step, name, Role::Took, Some(0), at)?,
+        }
+    }
     let Some(result) =
         inherited.result.filter(|_| inheriting.settled.is_some()).map(|result| *result)
     else {
         view.follow_ups.push_back(FollowUp::Release(step.clone()));
         return Ok(());
     };
-    for (name, effect) in &inherited.effects {
-        let key = effect.key(view.task(), step, name);
-        view.take_inherited(&key)?;
-    }
+
     if let Some(name) = &inheriting.checkpoint {
         functions::checkpoint_passed(view, step, name)?;
     }

@@ -203,5 +203,5 @@ pub(super) fn undo_added(view: &mut View, event: &Event) -> Result<(), DecideErr
     if remaining == 0 {
         view.follow_ups.push_back(FollowUp::Release(step.clone()));
     }
-    Ok(())
+    super::ledger::undo(view, step, false)
 }

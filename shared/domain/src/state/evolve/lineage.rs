@@ -1,8 +1,6 @@
 //! Applies the changes that link a task to the other tasks of its job.
 
-use super::{
-    children, effects, failed_calls, flow, lease, published, retry_keys, sources, superseded,
-};
+use super::{children, effects, flow, lease, published, sources, superseded};
 use crate::error::DecideError;
 use crate::ids::Meter;
 use crate::state::event::LineageChange;
@@ -48,18 +46,8 @@ pub(super) fn changed(
         }
         LineageChange::TasksKept { kept_at } => view.edit_lineage(|it| it.kept_at = Some(*kept_at)),
         LineageChange::AdoptionWithdrawn { call } => children::rewound(view, call, false),
-        LineageChange::CallRemoved { call } => {
-            view.edit_lineage(|it| it.removed_call = Some(call.clone()))
-        }
-        LineageChange::FailedCallListed { call, args_sha256 } => {
-            failed_calls::listed(view, call, args_sha256.as_deref(), at)
-        }
-        LineageChange::KeyReused(reused) => failed_calls::key_reused(view, reused, at),
-        LineageChange::KeyTaken { holder, tasks, is_resent } => {
-            view.mark_key_taken(holder, tasks, *is_resent)
-        }
-        LineageChange::KeysListed { keys } => failed_calls::keys_listed(view, keys),
-        LineageChange::StartChecked => view.edit_lineage(mark_start_checked),
+        LineageChange::KeyReused(reused) => effects::take_key(view, reused, at),
+        LineageChange::KeysListed {} => Ok(()),
         LineageChange::EffectMoved { step, name, .. } => {
             effects::transfer_key(view, step, name, at)
         }
@@ -90,12 +78,6 @@ pub(super) fn changed(
 fn continued(lineage: &mut Lineage, is_pinned: bool) {
     if let Some(continuation) = &mut lineage.continuation {
         (continuation.stage, continuation.is_pinned) = (ContinuationStage::Started, is_pinned);
-    }
-}
-
-fn mark_start_checked(lineage: &mut Lineage) {
-    if let Some(earlier) = &mut lineage.repeats {
-        earlier.is_checked = true;
     }
 }
 
@@ -160,7 +142,6 @@ fn carried(view: &mut View, state: &CarriedState) -> Result<(), DecideError> {
     })?;
     state.permit.iter().try_for_each(|permit| flow::limits_passed(view, permit))?;
     published::carried(view, &state.published)?;
-    retry_keys::add(view, &state.retry_keys)?;
     if let Some(carried) = &state.signals {
         let mut signals = view.signals()?;
         // A signal that returns from a successor may be older than those that stayed here.

@@ -17,7 +17,9 @@ pub(super) fn rewound(view: &mut View, at: Time, rewinding: &Rewinding) -> Resul
     reset_added_steps(view, at, *round, added, adopted)?;
     match corrected {
         Some(CorrectedValue::Output { step, .. }) => {
+            let before = view.step(step)?.round;
             view.edit_step(step, |state| state.round = *round)?;
+            super::ledger::corrected(view, step, before, at)?;
         }
         Some(CorrectedValue::Input { .. }) => {
             view.edit_header(|header| header.input_round = *round)?;

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{effects, retry_keys};
+use super::ledger;
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::state::event::{Collected, EffectsSuperseded, Remainder, RepeatDecided};
+use crate::state::event::{Collected, EffectsSuperseded};
 use crate::state::record::{Key, Record};
-use crate::state::superseded::{
-    EffectRef, Match, ReplacedTasks, Superseded, shard_of, shard_of_text,
-};
+use crate::state::superseded::{ReplacedTasks, Superseded, shard_of, shard_of_text};
 use crate::state::view::View;
-use crate::time::Time;
 
 pub(super) fn listed(view: &mut View, event: &EffectsSuperseded) -> Result<(), DecideError> {
     let inherited = event.inherited_sha256.as_ref().map(|_| view.get(&Key::InheritedEffects));
@@ -27,8 +24,8 @@ pub(super) fn replaced(view: &mut View, tasks: &[ReplacedTasks]) -> Result<(), D
 }
 
 pub(super) fn collected(view: &mut View, event: &Collected) -> Result<(), DecideError> {
-    let (effects, cancelled) = (event.effects.clone(), event.cancelled.clone());
-    add(view, Superseded { effects, cancelled, ..Superseded::default() })?;
+    let (rewound, cancelled) = (event.rewound.clone(), event.cancelled.clone());
+    add(view, Superseded { rewound, cancelled, ..Superseded::default() })?;
     view.require(event.finished.iter().map(|it| Key::Superseded(shard_of(&it.step))))?;
     for parent in &event.finished {
         edit(view, shard_of(&parent.step), |list| {
@@ -43,19 +40,15 @@ pub(super) fn collected(view: &mut View, event: &Collected) -> Result<(), Decide
 }
 
 pub(super) fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> {
-    retry_keys::remove(view, work.effects.iter().map(|it| (it.request_id(), it.key.as_str())))?;
     if !work.replaced.is_empty() {
         view.edit_lineage(|it| (it.is_collecting, it.has_collected) = (true, true))?;
     }
-    view.forget_matches(&work.effects)?;
     view.forget_cancellation_matches(&work.cancelled)?;
     let mut shards: BTreeMap<u32, Superseded> = BTreeMap::new();
     for tasks in work.replaced {
         shards.entry(shard_of(&tasks.parent.step)).or_default().replaced.push(tasks);
     }
-    for effect in work.effects {
-        shards.entry(shard_of(&effect.step)).or_default().effects.push(effect);
-    }
+
     for children in work.children {
         shards.entry(shard_of(&children.parent.step)).or_default().children.push(children);
     }
@@ -64,9 +57,9 @@ pub(super) fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> 
     }
     view.require(shards.keys().copied().map(Key::Superseded))?;
     view.edit_header(|header| header.has_superseded = true)?;
+    ledger::rewound(view, &work.rewound)?;
     for (shard, new) in shards {
         edit(view, shard, |list| {
-            list.effects.retain(|old| new.effects.iter().all(|it| it.key != old.key));
             list.children.retain(|old| new.children.iter().all(|it| it.parent != old.parent));
             for tasks in new.replaced {
                 match list.replaced.iter_mut().find(|old| old.parent.is(&tasks.parent)) {
@@ -78,7 +71,6 @@ pub(super) fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> 
                 list.cancelled.retain(|old| old.task != cancelled.task);
                 list.cancelled.push(cancelled);
             }
-            list.effects.extend(new.effects);
             list.children.extend(new.children);
         })?;
     }
@@ -98,94 +90,6 @@ fn edit(
     view.put(Key::Superseded(shard), (!list.is_empty()).then_some(Record::Superseded(list)))
 }
 
-/// Removes an effect that was undone, did not happen, or whose receipt was reused.
-pub(super) fn remove(view: &mut View, effect: &EffectRef<'_>) -> Result<(), DecideError> {
-    edit(view, shard_of(effect.step), |list| list.effects.retain(|it| !it.is(effect)))
-}
-
-/// Removes a step's current effect, because the step has reused its receipt. If it did so for
-/// another request, the one that was sent remains outstanding.
-pub(super) fn reused(view: &mut View, step: &StepId, name: &str) -> Result<(), DecideError> {
-    if !view.header()?.has_superseded || view.step(step)?.effects == 0 {
-        return Ok(());
-    }
-    let Some(effect) = view.effects(step)?.remove(name) else { return Ok(()) };
-    let own = view.effect_ref(step, name, &effect);
-    if effect.sent_sha256() != effect.request_sha256 {
-        return edit(view, shard_of(step), |list| {
-            for entry in &mut list.effects {
-                entry.exact_only |= entry.is(&own);
-            }
-        });
-    }
-    if effect.origin.is_some() {
-        view.take_inherited(&own.key)?;
-    }
-    remove(view, &own)
-}
-
-/// Records that a step may send an effect in addition to an earlier one with another request.
-pub(super) fn sent_also(
-    view: &mut View,
-    step: &StepId,
-    name: &str,
-    earlier: &EffectRef<'_>,
-) -> Result<(), DecideError> {
-    if !view.header()?.has_superseded {
-        return Ok(());
-    }
-    view.edit_step(step, |state| state.allowed_repeats.push(name.to_owned()))?;
-    edit(view, shard_of(earlier.step), |list| {
-        for effect in &mut list.effects {
-            effect.exact_only |= effect.is(earlier);
-        }
-    })
-}
-
-pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Result<(), DecideError> {
-    let RepeatDecided { step, name, earlier, .. } = event;
-    let is_replaced =
-        event.receipt_sha256.is_some() || event.request_sha256 == earlier.request_sha256;
-    if event.request_sha256 == earlier.request_sha256 {
-        view.take_inherited(&earlier.key)?;
-    }
-    if earlier.sender.is_some() || earlier.ledger.is_some() {
-        match event.remains {
-            None if is_replaced => view.record_match(earlier, Match::Taken)?,
-            None | Some(Remainder::Identical) => view.record_match(earlier, Match::Different)?,
-            Some(Remainder::Similar) => {}
-        }
-        return match &event.receipt_sha256 {
-            Some(receipt_sha256) => effects::adopt(view, at, event, receipt_sha256),
-            None => view.edit_step(step, |state| state.allowed_repeats.push(name.clone())),
-        };
-    }
-    if event.takes_key {
-        view.require_steps([&earlier.step])?;
-    }
-    if event.takes_key
-        && event.remains.is_none()
-        && earlier.step != *step
-        && view.step(&earlier.step).is_ok_and(|state| state.is_withdrawn())
-    {
-        effects::give_up_receipt(view, earlier, at)?;
-    }
-    match (&event.receipt_sha256, event.remains) {
-        (Some(receipt_sha256), _) => effects::adopt(view, at, event, receipt_sha256)?,
-        (None, Some(Remainder::Similar)) => {
-            view.edit_step(step, |state| state.allowed_repeats.push(name.clone()))?;
-        }
-        (None, _) => sent_also(view, step, name, &earlier.to_ref())?,
-    }
-    edit(view, shard_of(&earlier.step), |list| match event.remains {
-        Some(Remainder::Identical) => {
-            list.effects.iter_mut().for_each(|it| it.exact_only |= it.key == earlier.key);
-        }
-        None if is_replaced => list.effects.retain(|it| it.key != earlier.key),
-        Some(Remainder::Similar) | None => {}
-    })
-}
-
 /// Removes the child tasks from which those of a newly added step inherit.
 pub(super) fn children_replaced(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let definition = view.definition(step)?;
@@ -198,14 +102,6 @@ pub(super) fn children_replaced(view: &mut View, step: &StepId) -> Result<(), De
         return edit(view, shard_of(&step), |list| {
             list.children.iter_mut().for_each(|it| it.is_guessed |= it.parent.step == step);
         });
-    }
-    if let Some(parent) = &collected {
-        // The new child task inherits these effects, but the code may have moved them elsewhere.
-        let listed = view.superseded_shard(shard_of(&step))?.into_iter().flat_map(|it| &it.effects);
-        let inherited = listed.filter(|it| it.is_below(parent));
-        for effect in Vec::from_iter(inherited.cloned()) {
-            view.record_match(&effect, Match::Inherited)?;
-        }
     }
     // Collected tasks are matched only by their call, whichever step has their ID now.
     edit(view, shard_of(&step), |list| {

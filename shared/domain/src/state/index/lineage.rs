@@ -29,7 +29,11 @@ pub(super) fn lineage_entries(task: &TaskId, header: &Header, entries: &mut Vec<
     }
     let has_failed = matches!(header.phase, Phase::Ended { ending: TaskOutcome::Failed, .. });
     if has_failed || !header.state.is_final() {
-        let ledgers = lineage.ledgers.iter().filter(|it| !lineage.budgets.contains(it));
-        entries.extend(lineage.budgets.iter().chain(ledgers).map(|it| link(DEPENDENTS, it)));
+        let needed = lineage.budgets.iter().chain(&lineage.ledgers).chain(&lineage.source);
+        entries.extend(
+            std::collections::BTreeSet::from_iter(needed)
+                .into_iter()
+                .map(|it| link(DEPENDENTS, it)),
+        );
     }
 }

@@ -72,6 +72,9 @@ pub struct ParentLink {
     /// When its parent was created. A reused idempotency key gives a later task the same ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent_created_at: Option<crate::time::Time>,
+    /// The job of its parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<crate::state::ledger::Job>,
 }
 
 impl ParentLink {

@@ -13,6 +13,7 @@ use super::{
 use crate::ids::StepId;
 use crate::state::format::{self, DecodeError};
 use crate::state::lease::LeaseState;
+use crate::state::ledger::{LedgerRecord, RewoundEntry};
 use crate::state::outcome::Artifact;
 use crate::state::superseded::{Matched, Superseded};
 
@@ -50,7 +51,8 @@ pub enum Record {
     Inherited(Box<InheritedStep>),
     Superseded(Superseded),
     Matched(Matched),
-    RetryKeys(Vec<super::RetryKey>),
+    Rewound(Vec<RewoundEntry>),
+    Ledger(Box<LedgerRecord>),
     Revision(Revision),
     Forks(Vec<Fork>),
     ResultQueues(Vec<ResultQueue>),
@@ -95,7 +97,8 @@ impl Record {
             Self::ResultQueues(record) => format::encode(record),
             Self::Superseded(record) => format::encode(record),
             Self::Matched(record) => format::encode(record),
-            Self::RetryKeys(record) => format::encode(record),
+            Self::Rewound(record) => format::encode(record),
+            Self::Ledger(record) => format::encode(record),
             Self::Revision(record) => format::encode(record),
             Self::Forks(record) => format::encode(record),
             Self::Published(record) => format::encode(record),
@@ -145,6 +148,7 @@ impl Record {
             | Key::ModifiedInput(..)
             | Key::Input(_)
             | Key::State(_)
+            | Key::RetryKeys(_)
             | Key::Description(..) => serde_json::from_slice(json).map(Self::Value),
             Key::Output(..)
             | Key::Result(_)
@@ -170,7 +174,8 @@ impl Record {
                 serde_json::from_slice(json).map(Self::Superseded)
             }
             Key::Matched(_) => serde_json::from_slice(json).map(Self::Matched),
-            Key::RetryKeys(_) => serde_json::from_slice(json).map(Self::RetryKeys),
+            Key::Rewound(_) => serde_json::from_slice(json).map(Self::Rewound),
+            Key::Ledger(..) => serde_json::from_slice(json).map(Self::Ledger),
             Key::Foreign(_, key) => Self::from_json(key, json),
             Key::Revision(_) => serde_json::from_slice(json).map(Self::Revision),
             Key::Published => serde_json::from_slice(json).map(Self::Published),

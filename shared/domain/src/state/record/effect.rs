@@ -18,6 +18,11 @@ pub const MAIN_EFFECT: &str = "main";
 /// The name under which an SDK records a whole handler as the effect that its step declares.
 pub const HANDLER_EFFECT: &str = "main.handler";
 
+/// Returns true for the names of a step's declared effect: `main`, or `main.…` in the SDKs.
+pub(crate) fn is_declared(name: &str) -> bool {
+    name.split('.').next() == Some(MAIN_EFFECT)
+}
+
 /// The status of a side effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "standing")]

@@ -102,20 +102,6 @@ pub struct FunctionState {
     /// The number of calls with side effects or child tasks that it has cancelled or abandoned.
     #[serde(skip_serializing_if = "is_zero")]
     pub cancellations: u32,
-    /// Those that have yet to end.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub cancelling: Vec<CancellingCall>,
-}
-
-/// A cancelled or abandoned call whose attempt or child task may still send an effect.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CancellingCall {
-    pub call: StepId,
-    /// The value of [`FunctionState::cancellations`] that includes it.
-    pub number: u32,
-    /// The digest of its handler and arguments; `None` for a cancelled child task.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub call_sha256: Option<String>,
 }
 
 /// Why a build cannot replay a function.
@@ -188,11 +174,11 @@ impl CallKind {
 pub struct Call {
     /// The number of journal entries that the code had received when it made the call.
     pub seen: u32,
-    /// The value of [`FunctionState::cancellations`] at that time.
+    /// Part of the digest of a stored definition. No new call sets it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub cancellations: u32,
-    /// Only in a request: the open calls of child tasks that have lost a race.
-    #[serde(skip)]
+    /// The open calls of child tasks that had lost a race when the code made this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overtakes: Vec<StepId>,
     /// The SDK's digest of the target and arguments.
     pub fingerprint: String,
@@ -237,8 +223,7 @@ pub struct Call {
     /// The next action of the checkpoint that it creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_action: Option<String>,
-    /// The handlers of outstanding effects that the code no longer has. It may be one of them under
-    /// a new name.
+    /// Part of the digest of a stored definition. No new call sets it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub may_replace: BTreeSet<String>,
     /// The options of a [`CallKind::Continue`].

@@ -336,9 +336,6 @@ pub struct Header {
     /// Whether the task has ever listed [superseded](crate::state::superseded) work.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_superseded: bool,
-    /// The number of [keys](super::RetryKey) that failed calls have left to their retries.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub retry_keys: u32,
     /// Whether any step has had `added_guards`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_added_guards: bool,

@@ -151,8 +151,15 @@ impl Effect {
 }
 
 impl InheritedResult {
-    /// Returns true if the step had started a child task by then. Without
-    /// `child_starts`, it compares times.
+    /// Returns true if a child task was the latest at its index when the step settled.
+    pub(crate) fn is_result_of(&self, child: &super::ChildPosition) -> bool {
+        let Some([restarted @ .., (end, _)]) = self.child_starts.as_deref() else { return true };
+        let last = restarted.iter().find(|(index, _)| *index == child.index);
+        child.index < *end && child.start == last.map_or(1, |(_, start)| *start)
+    }
+
+    /// Returns true if the step had started a child task by then. Without `child_starts`, it
+    /// compares times.
     pub fn had_started(&self, child: &super::ChildPosition, created_at: Time) -> bool {
         let Some([restarted @ .., (end, _)]) = self.child_starts.as_deref() else {
             return self.status.settled_at().is_some_and(|at| created_at <= at);

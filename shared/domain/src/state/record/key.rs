@@ -2,6 +2,7 @@
 
 use crate::commit::Scope;
 use crate::ids::{StepId, TaskId};
+use crate::state::ledger::LedgerKey;
 
 /// Identifies a record within its task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -82,11 +83,16 @@ pub enum Key {
     InheritedEffects,
     /// One shard of the task's superseded work.
     Superseded(u32),
-    /// The outstanding effects of one shard that have been matched. Any task of the job may
+    /// The cancellations of one shard that have been matched. Any task of the job may
     /// write it, so it is not in the log.
     Matched(u32),
-    /// One shard of the keys that failed calls have left to their retries.
+    /// One shard of the entries that a rerun is expected to take. Any task of the job may write
+    /// it, so it is not in the log.
+    Rewound(u32),
+    /// One shard of the keys that failed calls left before format 28. Only the migration reads it.
     RetryKeys(u32),
+    /// A record of a job's ledger. It is read again for each command.
+    Ledger(TaskId, LedgerKey),
     /// A record of another task of the same job. It is read again for each command.
     Foreign(TaskId, Box<Self>),
     /// A patch of a conversation's state. It is a record of the mailbox, which turns only read.
@@ -178,6 +184,8 @@ impl Key {
             | Self::Forks
             | Self::Superseded(_)
             | Self::RetryKeys(_)
+            | Self::Rewound(_)
+            | Self::Ledger(..)
             | Self::Matched(_)
             | Self::Foreign(..)
             | Self::ResultQueues
@@ -205,6 +213,7 @@ impl Key {
             | Self::AncestorLease(task)
             | Self::AncestorSources(task)
             | Self::Foreign(task, _)
+            | Self::Ledger(task, _)
             | Self::Blob(task, _) => Some(task),
             _ => None,
         }
@@ -223,6 +232,8 @@ impl Key {
         matches!(
             self,
             Self::Claim(_)
+                | Self::Rewound(_)
+                | Self::Ledger(..)
                 | Self::Matched(_)
                 | Self::Foreign(..)
                 | Self::AncestorGate(_)
@@ -281,6 +292,8 @@ impl Key {
             Self::Superseded(shard) => format!("superseded/{shard}"),
             Self::Matched(shard) => format!("matched/{shard}"),
             Self::RetryKeys(shard) => format!("retry-keys/{shard}"),
+            Self::Rewound(shard) => format!("rewound/{shard}"),
+            Self::Ledger(_, key) => key.field(),
             Self::Foreign(_, key) => key.field(),
             Self::Revision(round) => format!("revision/{round}"),
             Self::State(number) => format!("state/{number}"),

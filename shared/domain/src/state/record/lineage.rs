@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Header, KeySource, RetryKey, Signals, Sources, StandingApproval, is_zero_u64};
+use super::{Header, Signals, Sources, StandingApproval, is_zero_u64};
 use crate::amounts::Amounts;
 use crate::flow::TaskPermit;
 use crate::ids::{Principal, StepId, TaskId};
+use crate::state::ledger::Job;
 use crate::time::Time;
 
 /// The field of the output with which a function names its successor.
@@ -36,24 +37,26 @@ pub struct Lineage {
     /// Whether detached tasks draw on its own limits.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shares_budget: bool,
-    /// The other tasks whose [outstanding effects](crate::state::superseded) it must not repeat.
+    /// Its job, if it is a fork or a later generation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<Job>,
+    /// The task that it was forked from, if that has effects or may still send some.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<TaskId>,
+    /// For a fork, the chains whose earlier generations it keeps, and the first that it does not.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_generations: BTreeMap<TaskId, u64>,
+    /// The tasks, chains and conversations whose rewound effects it is expected to take.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reruns: Vec<TaskId>,
+    /// The other tasks that list [cancellations](crate::state::superseded) which apply to it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ledgers: Vec<TaskId>,
-    /// The other tasks whose failed calls it may retry, oldest first.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub key_sources: Vec<KeySource>,
-    /// The identical detached task that was started by a turn or child task which has not returned.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub repeats: Option<RepeatedStart>,
-    /// Whether it, or a task above it, replaces one that had not completed. Its new effects are the
-    /// rest of that work, and not changed versions of those that other tasks of its kind inherit.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub finishes_work: bool,
-    /// True until the tasks that it replaces have ended and their effects are in its ledger. No
+    /// True until the tasks that it replaces have ended and their effects are listed. No
     /// step starts in the meantime, and the task does not end.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_collecting: bool,
-    /// Whether its ledger has ever collected the effects of other tasks.
+    /// Whether it has ever listed the effects of other tasks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_collected: bool,
     /// The task whose rewind has replaced it, and the round of that rewind.
@@ -65,9 +68,6 @@ pub struct Lineage {
     /// When a rewind of it, or of an ancestor, last chose to leave open tasks running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_at: Option<Time>,
-    /// A rewound call that the code no longer made. Any new effect may be its renamed version.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub removed_call: Option<StepId>,
     /// Its place in a conversation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<Box<super::Turn>>,
@@ -76,32 +76,10 @@ pub struct Lineage {
     pub conversation_budget: Option<TaskId>,
 }
 
-/// An earlier detached task, whose effects a task must not repeat without a decision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RepeatedStart {
-    pub task: TaskId,
-    /// Whether it has ended, and its effects are listed as retry keys.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_checked: bool,
-}
-
-impl RepeatedStart {
-    pub(crate) fn of(task: TaskId) -> Self {
-        Self { task, is_checked: false }
-    }
-}
-
 impl Lineage {
-    /// Returns the earlier task that it may repeat, until the effects of that one are known.
-    pub fn unchecked_start(&self) -> Option<&TaskId> {
-        self.repeats.as_ref().filter(|it| !it.is_checked).map(|it| &it.task)
-    }
-
-    /// Returns true if it shares a task's budget, ledger or retry keys.
+    /// Returns true if it shares a task's budget, or reads its cancellations.
     pub fn needs(&self, task: &TaskId) -> bool {
-        self.budgets.contains(task)
-            || self.ledgers.contains(task)
-            || self.key_sources.iter().any(|it| it.task == *task)
+        self.budgets.contains(task) || self.ledgers.contains(task)
     }
 }
 
@@ -252,9 +230,6 @@ pub struct CarriedState {
     /// The values that earlier generations or turns have published.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub published: BTreeMap<String, serde_json::Value>,
-    /// The keys that the failed calls of earlier generations or turns have left.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub retry_keys: Vec<RetryKey>,
     /// The permit of the previous generation, whose slots pass to this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub permit: Option<TaskPermit>,
@@ -271,16 +246,16 @@ static ALONE: Lineage = Lineage {
     budgets: Vec::new(),
     starters: Vec::new(),
     shares_budget: false,
+    job: None,
+    source: None,
+    kept_generations: BTreeMap::new(),
+    reruns: Vec::new(),
     ledgers: Vec::new(),
-    key_sources: Vec::new(),
-    repeats: None,
-    finishes_work: false,
     is_collecting: false,
     has_collected: false,
     superseded: None,
     restart: None,
     kept_at: None,
-    removed_call: None,
     turn: None,
     conversation_budget: None,
 };
@@ -291,14 +266,10 @@ impl Header {
         self.lineage.as_deref().unwrap_or(&ALONE)
     }
 
-    /// Returns true if it has a ledger of outstanding effects, or shares another task's.
-    pub fn has_ledger(&self) -> bool {
-        self.has_superseded || !self.lineage().ledgers.is_empty()
-    }
-
-    /// Returns true if it lists retry keys, or reads those of another task.
-    pub fn has_retry_keys(&self) -> bool {
-        self.retry_keys > 0 || !self.lineage().key_sources.is_empty()
+    /// Returns true if it runs work again, or belongs to a task that does.
+    pub fn is_rerun(&self) -> bool {
+        let Lineage { reruns, ledgers, .. } = self.lineage();
+        self.has_superseded || !reruns.is_empty() || !ledgers.is_empty()
     }
 
     /// Returns the continuation that has taken over from this task, if any.

@@ -341,9 +341,9 @@ impl StepState {
         self.first_settled_at.or(self.status.settled_at())
     }
 
-    /// Returns true until it has settled and its child tasks have ended.
-    pub(crate) fn is_active(&self) -> bool {
-        !self.is_settled() || self.children.as_ref().is_some_and(|it| it.open() > 0)
+    /// Returns true for a call whose function no longer waits for its result.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.cancellation.is_some_and(|(round, _)| round == self.round)
     }
 
     /// Creates the initial state of a step.

@@ -61,7 +61,7 @@ impl View {
     /// it.
     fn cancellations_for(&self, step: &StepId) -> Result<Vec<ListedCancellation<'_>>, DecideError> {
         let header = self.header()?;
-        if !header.has_ledger() {
+        if !header.is_rerun() {
             return Ok(Vec::new());
         }
         let definition = self.definition(step)?;

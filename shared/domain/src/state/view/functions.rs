@@ -13,9 +13,7 @@ use crate::ids::{StepId, TaskId};
 use crate::patch::Patch;
 use crate::plan::EffectClass;
 use crate::state::record::TurnCall;
-use crate::state::record::{
-    ChildOutcomes, ChildPosition, Definition, Delta, FunctionState, JOURNAL_CHUNK, Key, Record,
-};
+use crate::state::record::{Definition, Delta, FunctionState, JOURNAL_CHUNK, Key, Record};
 
 impl View {
     /// Returns the progress of a function.
@@ -34,19 +32,6 @@ impl View {
             Some(Record::Step(state)) => state.function.as_deref().unwrap_or(&NEW),
             _ => &NEW,
         })
-    }
-
-    /// Returns the ID of the task that a call has started last, or will start.
-    pub(crate) fn child_of_call(
-        &self,
-        task: &TaskId,
-        call: &StepId,
-    ) -> Result<TaskId, DecideError> {
-        let start = match self.get(&self.key_of(task, Key::Children(call.clone(), 0)))? {
-            Some(Record::Children(outcomes)) => outcomes.start(0),
-            _ => ChildOutcomes::default().start(0),
-        };
-        Ok(ChildPosition { step: call.clone(), index: 0, start }.task(task))
     }
 
     /// Returns the calls at some positions of a function's journal.

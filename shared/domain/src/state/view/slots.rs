@@ -107,6 +107,8 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Superseded(_)
         | Key::Matched(_)
         | Key::RetryKeys(_)
+        | Key::Rewound(_)
+        | Key::Ledger(..)
         | Key::Foreign(..)
         | Key::Revision(_)
         | Key::Forks

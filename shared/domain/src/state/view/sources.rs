@@ -50,8 +50,8 @@ impl View {
     /// Forgets announcements and the records of other tasks that most commits do not guard. They
     /// must be read again for the next command.
     pub fn forget_announcements(&mut self) {
-        if std::mem::take(&mut self.has_announcements) {
-            self.slots.retain(|key, _| !is_announcement(key));
+        for key in std::mem::take(&mut self.volatile) {
+            self.slots.remove(&key);
         }
     }
 }
@@ -59,6 +59,11 @@ impl View {
 pub(super) fn is_announcement(key: &Key) -> bool {
     matches!(
         key,
-        Key::Announcement(_) | Key::AncestorSources(_) | Key::Foreign(..) | Key::Matched(_)
+        Key::Announcement(_)
+            | Key::AncestorSources(_)
+            | Key::Foreign(..)
+            | Key::Matched(_)
+            | Key::Rewound(_)
+            | Key::Ledger(..)
     )
 }

@@ -14,6 +14,7 @@ use standfast_domain::rules::{
     ChildrenCommand, Submission, TreeCommand, child_guards, child_lease,
 };
 use standfast_domain::state::lease::Lease;
+use standfast_domain::state::ledger::Job;
 use standfast_domain::state::record::{
     ApprovalGuard, CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Lineage, Meta, Ownership,
     ParentLink, Record,
@@ -53,6 +54,7 @@ pub(super) struct Family {
     /// The index of the first of `ancestors` whose lease applies to the child tasks.
     leases_from: Option<u32>,
     lineage: Option<Lineage>,
+    job: Job,
     sha256: String,
     input: ChildrenInput,
     /// The earlier child tasks that these replace.
@@ -223,6 +225,7 @@ async fn read_family(
     let lease = |view: &View| child_lease(view, plan, &own.children.share);
     let (lease, leases_from) = engine.query_view(&mut view, lease).await?;
     let lineage = engine.query_view(&mut view, |view| child_lineage(view, step)).await?;
+    let job = engine.query_view(&mut view, View::job).await?;
     let with = match keys.get(2).and_then(take) {
         Some(Record::Value(with)) => with,
         _ => definition.plan.with.clone(),
@@ -259,6 +262,7 @@ async fn read_family(
         lease,
         leases_from,
         lineage,
+        job,
         sha256,
         input,
         earlier,
@@ -282,6 +286,7 @@ impl Family {
             guards: self.guards.clone(),
             former_owners: self.former_owners.clone(),
             parent_created_at: Some(self.meta.created_at),
+            job: Some(self.job.clone()),
             position,
         }
     }

@@ -7,12 +7,12 @@ use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{self, ResultStatus};
-use standfast_domain::rules::lineage::{LineageCommand, describe_cancellation, may_leave_keys};
+use standfast_domain::rules::lineage::{LineageCommand, describe_cancellation};
 use standfast_domain::rules::{
     ChildrenCommand, EndedChild, TreeCommand, has_replaced_approved_output, is_guard,
 };
 use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
-use standfast_domain::state::record::{ChildPosition, Header, Key, Record, TaskOutcome};
+use standfast_domain::state::record::{Key, Record, TaskOutcome};
 use standfast_domain::time::Time;
 
 use super::buffered;
@@ -25,8 +25,6 @@ struct Notices {
     ended: Vec<EndedChild>,
     /// The data sources of those that have completed.
     sources: Vec<Record>,
-    /// Those that may have left retry keys.
-    with_keys: Vec<(ChildPosition, Header)>,
 }
 
 impl Engine {
@@ -149,19 +147,14 @@ impl Engine {
         page: &[String],
     ) -> Result<BTreeMap<StepId, Notices>, EngineError> {
         let children = page.iter().filter_map(|member| parse_notice_member(member));
-        let keys = [Key::Notice, Key::Sources, Key::Header];
+        let keys = [Key::Notice, Key::Sources];
         let wants = children.flat_map(|(_, child)| keys.clone().map(|key| (child.clone(), key)));
         let mut records = self.read_each(&Vec::from_iter(wants)).await?.into_iter();
         let mut by_step: BTreeMap<StepId, Notices> = BTreeMap::new();
-        while let [Some(notice), Some(sources), Some(header)] = [(); 3].map(|()| records.next()) {
+        while let [Some(notice), Some(sources)] = [(); 2].map(|()| records.next()) {
             let Some(Record::Notice(notice)) = notice else { continue };
             let all = by_step.entry(notice.position.step.clone()).or_default();
             all.sources.extend(sources.filter(|_| notice.outcome == TaskOutcome::Completed));
-            if let Some(Record::Header(header)) = header
-                && may_leave_keys(&header)
-            {
-                all.with_keys.push((notice.position.clone(), header));
-            }
             all.ended.push(EndedChild {
                 position: notice.position,
                 outcome: notice.outcome,
@@ -192,12 +185,11 @@ impl Engine {
         }
         let by_step = self.read_notices(&page).await?;
         let mut keys = Vec::from_iter(by_step.keys().cloned().map(Key::Definition));
-        let with_keys = by_step.iter().filter(|(_, notices)| !notices.with_keys.is_empty());
-        keys.extend(with_keys.map(|(step, _)| Key::Step(step.clone())));
+
         keys.push(Key::Header);
         let view = &self.view(parent, &keys).await?;
         let steps = by_step.into_iter().map(|(step, notices)| async move {
-            let Notices { mut ended, sources, with_keys } = notices;
+            let Notices { mut ended, sources } = notices;
             // The command rejects a step that has no definition.
             if view.definition(&step).is_ok_and(|it| is_guard(&it.plan)) {
                 self.mark_steered(parent, &mut ended).await?;
@@ -205,11 +197,7 @@ impl Engine {
             self.add_error(parent, &step, &mut ended).await?;
             self.add_advice(parent, &mut ended).await?;
             self.pass_on_sources(parent, &step, sources).await?;
-            if view.definition(&step).is_ok_and(|it| it.call.is_some()) {
-                for (child, header) in &with_keys {
-                    self.pass_on_keys(view, child, header).await?;
-                }
-            }
+
             self.command_children(parent, &step, ChildrenCommand::End(ended)).await
         });
         for taken in buffered(steps, BATCH_MAX).await {

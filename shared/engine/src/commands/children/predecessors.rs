@@ -171,12 +171,11 @@ pub(super) async fn inherit(
     let how = how.or_else(|| cancelled.map(|it| ChildRestart::after(it.clone(), step, restart)));
     let how = how.unwrap_or(ChildRestart::Afresh);
     let begun = submission.inherited.take().map_or_else(Inheritance::default, |it| *it);
-    let root = link.ancestors.first();
     let mut resumed = None;
     if let (ChildRestart::Resume, Some(nearest)) = (&how, nearest) {
         let mut begun = begun.clone();
         begun.resume_as(child.clone(), submission.ceiling.effects.clone());
-        let begun = with_effects_of_all(engine, predecessors, root, begun).await?;
+        let begun = with_effects_of_all(engine, predecessors, begun).await?;
         resumed = match with_results_of(engine, nearest, child, plan, begun).await {
             // The results do not fit the new task, so it starts over with the effects alone.
             Err(EngineError::Refused(CommandRejection::ForkRefused(_))) => None,
@@ -186,7 +185,7 @@ pub(super) async fn inherit(
     }
     let mut inherited = match resumed {
         Some(resumed) => resumed,
-        None => with_effects_of_all(engine, predecessors, root, begun).await?,
+        None => with_effects_of_all(engine, predecessors, begun).await?,
     };
     let mut actor = Principal::system();
     if let ChildRestart::Cancelled(earlier) = how {
@@ -197,20 +196,17 @@ pub(super) async fn inherit(
     Ok(actor)
 }
 
-/// Adds the side effects of those `tasks` that still exist. `root` is that of the new task.
+/// Adds the side effects of those `tasks` that still exist.
 async fn with_effects_of_all(
     engine: &Engine,
     tasks: &[TaskId],
-    root: Option<&TaskId>,
     mut inherited: Inheritance,
 ) -> Result<Inheritance, EngineError> {
-    inherited.root = root.cloned();
     for task in tasks {
         if engine.read_header(task).await?.is_some() {
             inherited = with_effects_of(engine, task, inherited).await?;
         }
     }
-    inherited.root = None;
     Ok(inherited)
 }
 
@@ -225,6 +221,7 @@ async fn with_results_of(
     let add = |view: &View| {
         let mut all = begun.clone();
         all.add_results(view, plan)?;
+        all.remove_undone(view)?;
         let kept = Vec::from_iter(all.kept_steps().cloned());
         view.require(kept.iter().cloned().map(Key::Artifacts))?;
         for step in kept {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::TaskId;
+use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::fork::PlanOfTask;
 use standfast_domain::rules::fork::eligibility::{
     require_known_effects, require_no_foreign_callback, require_no_pending_undo,
@@ -160,7 +160,7 @@ pub async fn prepare_fork(
         // Its back end has to be able to purge it.
         submission.plan.viewers.push(of.meta.submitted_by.account());
     }
-    let new = engine.new_task(&submission.submitted_by, key.as_deref());
+    let new = fork_id(of, &submission.submitted_by, key.as_deref(), &sha256);
     let inherited = point.inheritance(&new, &submission.plan, &submission.ceiling).await?;
     let replaced = inherited.replaced_tasks(&submission.plan);
     if let Some(gap) = engine.find_gap(&of.header.lineage().ledgers, &replaced).await? {
@@ -181,6 +181,15 @@ pub async fn prepare_fork(
         source: of.task.clone(),
         source_round: of.header.round,
     })
+}
+
+/// Derives a fork's ID from its request, so that a repeated one finds the same fork. The ID is in
+/// the partition of its source, whose ledger the fork shares.
+fn fork_id(source: &TaskRecords, by: &Principal, key: Option<&str>, sha256: &str) -> TaskId {
+    // After a rewind, the same request forks another run.
+    let run = format!("{}/{}/{sha256}", source.header.created_at.0, source.header.round);
+    let cause = key.map_or(["request", &run], |key| ["key", key]);
+    TaskId::child(&source.task, ["~fork", &by.to_string()].into_iter().chain(cause))
 }
 
 /// Rejects a source that cannot be forked from any checkpoint.

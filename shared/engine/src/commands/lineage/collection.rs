@@ -1,4 +1,4 @@
-//! Stops the tasks that a rewind has replaced, and collects their effects in its task's ledger.
+//! Stops the tasks that a rewind has replaced, and lists their effects and cancellations.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,8 @@ use standfast_domain::error::DecideError;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::rules::lineage::{
-    Collection, LineageCommand, carried_back, collect_cancellations, collect_effects,
-    is_uncollected, replaced_tasks,
+    Collection, LineageCommand, carried_back, collect_cancellations, is_uncollected,
+    replaced_tasks, rewound_effects,
 };
 use standfast_domain::state::record::{CarriedState, Header, Key, Phase, Record, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
@@ -20,8 +20,10 @@ use crate::runtime::creation::revoke_reservation;
 use crate::runtime::drivers::Job;
 use crate::{Engine, EngineError};
 
-/// The number of entries or steps in one commit. Each effect has a receipt and a short request.
+/// The number of steps and cancellations in one commit.
 const COLLECTED_MAX: usize = 50;
+/// The number of effects that count as one of those. They are short, and share their records.
+const ENTRIES_PER_ITEM: usize = 10;
 
 fn read_listed(view: &View) -> Result<(Vec<ReplacedTasks>, Header), DecideError> {
     Ok((replaced_tasks(view)?, view.header()?.clone()))
@@ -151,24 +153,10 @@ impl Engine {
         members: &Members,
         part: &mut Collection,
     ) -> Result<(), EngineError> {
-        let mut keys = self.kept_effects(task, replaced).await?;
-        // The replacement of a child task does not inherit the effects of the step's other runs.
-        let inheritable = match members.child_run.clone() {
-            Some(run) => Some(self.effect_keys(&members.tasks[run], replaced).await?),
-            None => None,
-        };
-        // A later task may have the receipt of an earlier one, and then stands for both.
-        for (member, header) in members.tasks.iter().rev() {
+        for (member, header) in &members.tasks {
             if header.effects > 0 || header.has_superseded {
-                let read = |view: &View| collect_effects(view, replaced);
-                for (mut effect, receipt) in self.query(member, read).await? {
-                    if inheritable.as_ref().is_some_and(|it| !it.contains(&effect.key)) {
-                        effect.sender.iter_mut().for_each(|sender| sender.child = None);
-                    }
-                    if keys.insert(effect.key.clone()) {
-                        part.effects.push(effect);
-                        part.records.extend(receipt);
-                    }
+                for entry in self.query(member, |view| rewound_effects(view, replaced)).await? {
+                    part.rewound.push(entry);
                     self.flush(task, part, COLLECTED_MAX).await?;
                 }
             }
@@ -183,37 +171,6 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the keys of the effects behind a result that a task has kept from its source.
-    #[boxed]
-    async fn kept_effects(
-        &self,
-        task: &TaskId,
-        replaced: &ReplacedTasks,
-    ) -> Result<BTreeSet<String>, EngineError> {
-        let step = &replaced.parent.step;
-        let read = |view: &View| Ok(view.inherited(step)?.and_then(|it| it.result.clone()));
-        let mut kept = Vec::new();
-        if replaced.parent.task != *task
-            && let Some(result) = self.query(task, read).await?
-        {
-            kept = self.members_in_source(task, step, Some(&result)).await?.tasks;
-        }
-        self.effect_keys(&kept, replaced).await
-    }
-
-    async fn effect_keys(
-        &self,
-        tasks: &[(TaskId, Header)],
-        replaced: &ReplacedTasks,
-    ) -> Result<BTreeSet<String>, EngineError> {
-        let mut keys = BTreeSet::new();
-        for (task, _) in tasks {
-            let effects = self.query(task, |view| collect_effects(view, replaced)).await?;
-            keys.extend(effects.into_iter().map(|(effect, _)| effect.key));
-        }
-        Ok(keys)
-    }
-
     /// Commits a part once it has `least` items.
     async fn flush(
         &self,
@@ -221,7 +178,10 @@ impl Engine {
         part: &mut Collection,
         least: usize,
     ) -> Result<(), EngineError> {
-        let is_full = part.effects.len() + part.cancelled.len() + part.finished.len() >= least;
+        let is_full = part.rewound.len().div_ceil(ENTRIES_PER_ITEM)
+            + part.cancelled.len()
+            + part.finished.len()
+            >= least;
         if is_full {
             let next = Collection { round: part.round, ..Collection::default() };
             let command = LineageCommand::Collect(Box::new(std::mem::replace(part, next)));

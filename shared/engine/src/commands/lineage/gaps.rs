@@ -1,5 +1,5 @@
 //! Refuses a command that could repeat effects which are unknown, because their tasks no longer
-//! exist or are still running.
+//! exist.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,7 @@ use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
 use standfast_domain::rules::lineage::{LineageCommand, is_uncollected, sources_of_calls};
 use standfast_domain::rules::{Command, DecisionContext, RewindRequest, RewindTarget, decide};
-use standfast_domain::state::hold::{Answer, HoldReason};
-use standfast_domain::state::record::{Header, Key, Record, StepStatus};
+use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
 use standfast_domain::time::{Span, Time};
 
@@ -82,17 +81,6 @@ impl Engine {
                     .map_or(Ok(()), |it| require_known_outcomes((later, it)))?;
             }
         }
-        for tasks in plan.tasks.iter().filter(|it| it.choice == TasksChoice::Adopt) {
-            let is_call = self.query(task, |it| Ok(it.definition(&tasks.step)?.call.is_some()));
-            if is_call.await?
-                && let Some(why) = self.describe_detached(task, &tasks.step).await?
-            {
-                return Err(CommandRejection::RewindRefused(format!(
-                    "{why} or use `--tasks stop`"
-                ))
-                .into());
-            }
-        }
         let (mut replaced, turns) = (Vec::new(), self.rewound_turns(task).await?);
         for tasks in plan.tasks.iter().chain(&turns).filter(|it| it.choice != TasksChoice::Adopt) {
             let parent = ParentStep::new(task, &tasks.step);
@@ -154,43 +142,6 @@ impl Engine {
             Ok(_) | Err(EngineError::Refused(_)) => Ok(None),
             Err(error) => Err(error),
         }
-    }
-
-    /// Rejects `keep` for a changed or removed call while a detached task of that call is running.
-    #[boxed]
-    pub(crate) async fn check_kept_call(
-        &self,
-        task: &TaskId,
-        function: &StepId,
-    ) -> Result<(), EngineError> {
-        let record = self.read(task, &[Key::Step(function.clone())]).await?;
-        if let Some(Record::Step(state)) = record.into_values().flatten().next()
-            && let StepStatus::Held { hold } = &state.status
-            && hold.reason == HoldReason::ReplayMismatch
-            && let Some(call) = state.function.as_ref().and_then(|it| it.mismatch.as_ref())
-            && let Some(why) = self.describe_detached(task, call).await?
-        {
-            let why = format!("{why} or use `standfast rewind {task}/{call}`");
-            return Err(CommandRejection::AnswerNotApplicable { answer: Answer::Keep, why }.into());
-        }
-        Ok(())
-    }
-
-    /// Describes an unfinished detached task that a call has started, directly or through others.
-    async fn describe_detached(
-        &self,
-        task: &TaskId,
-        call: &StepId,
-    ) -> Result<Option<String>, EngineError> {
-        let members =
-            self.members(&ReplacedTasks::in_use(ParentStep::new(task, call), None)).await?;
-        let open = members.tasks.iter().find(|(_, it)| !it.is_child && !it.state.is_final());
-        Ok(open.map(|(open, _)| {
-            format!(
-                "call `{call}` has started task {open}, whose later side effects the new code \
-                 could repeat; wait for that task, cancel it"
-            )
-        }))
     }
 
     /// Cancels a task if tasks that it replaces were deleted after its rewind, fork or restart was

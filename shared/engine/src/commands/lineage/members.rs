@@ -1,18 +1,14 @@
 //! Finds all tasks that a step has started: child tasks, detached tasks and successors.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, RewoundTasks, TasksChoice};
-use standfast_domain::rules::lineage::{
-    count_collected_effects, is_cancelled_rerun, replaced_tasks,
-};
+use standfast_domain::rules::lineage::{count_rewound_effects, is_cancelled_rerun, replaced_tasks};
 use standfast_domain::state::index::DETACHED;
-use standfast_domain::state::record::{Header, InheritedResult, Key, Record};
+use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::state::superseded::{ParentStep, ReplacedTasks};
-use standfast_domain::state::view::View;
 
 use crate::{Engine, EngineError};
 
@@ -23,8 +19,6 @@ pub(super) struct Members {
     pub child: Option<TaskId>,
     /// Each task precedes those that it has started.
     pub tasks: Vec<(TaskId, Header)>,
-    /// If the step has run several times, the positions in `tasks` of the run of `child`.
-    pub child_run: Option<Range<usize>>,
 }
 
 impl Members {
@@ -62,41 +56,6 @@ impl Engine {
             members.tasks.extend(more);
         }
         Ok(members)
-    }
-
-    /// Reads all descendants of a task, including detached ones and their later generations.
-    pub(crate) async fn all_started_tasks(
-        &self,
-        task: &TaskId,
-    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
-        let read = |view: &View| {
-            let steps = view.definitions()?.into_iter().map(|it| &it.plan.id);
-            let parents = steps.filter(|it| view.step(it).is_ok_and(|it| it.children.is_some()));
-            Ok(Vec::from_iter(parents.map(|step| ParentStep::new(task, step))))
-        };
-        let mut found = Vec::new();
-        for parent in self.query(task, read).await? {
-            found.extend(self.members(&ReplacedTasks::in_use(parent, None)).await?.tasks);
-        }
-        Ok(found)
-    }
-
-    /// Reads a detached task and its descendants, and recursively the earlier tasks that they may
-    /// repeat and have not checked yet.
-    pub(crate) async fn with_repeated(
-        &self,
-        task: &TaskId,
-    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
-        let (mut found, mut pending) = (Vec::<(TaskId, Header)>::new(), vec![task.clone()]);
-        while let Some(task) = pending.pop() {
-            if found.iter().all(|(known, _)| *known != task) {
-                let more = self.with_started(vec![task], None).await?;
-                let earlier = more.iter().filter_map(|(_, it)| it.lineage().unchecked_start());
-                pending.extend(earlier.cloned());
-                found.extend(more);
-            }
-        }
-        Ok(found)
     }
 
     /// Reads the tasks that a rewind of `task` is stopping, and has yet to collect.
@@ -156,19 +115,18 @@ impl Engine {
             tasks = self.with_started(vec![earlier], header.lineage().superseded.clone()).await?;
         }
         if tasks.is_empty() && state.children.is_none() && replaced.round == 0 {
-            return self.members_in_source(parent, step, None).await;
+            return self.members_in_source(parent, step).await;
         }
         let child = tasks.first().filter(|_| places <= 1).map(|(task, _)| task.clone());
-        Ok(Members { child, tasks, child_run: None })
+        Ok(Members { child, tasks })
     }
 
     /// Reads the tasks of a call whose result was inherited. They belong to the source, which may
-    /// have replaced them since. `until` omits those that were started after that result.
-    pub(super) async fn members_in_source(
+    /// have replaced them since.
+    async fn members_in_source(
         &self,
         task: &TaskId,
         step: &StepId,
-        until: Option<&InheritedResult>,
     ) -> Result<Members, EngineError> {
         let keys = [Key::Step(step.clone()), Key::Inherited(step.clone())];
         let (mut source, mut members) = (task.clone(), Members::default());
@@ -191,11 +149,8 @@ impl Engine {
         for position in self.positions_ever_started(&source, step, 0..places).await? {
             let child = position.task(&source);
             let Some(header) = self.read_header(&child).await? else { continue };
-            if until.is_some_and(|result| !result.had_started(&position, header.created_at)) {
-                continue;
-            }
+
             let mark = header.lineage().superseded.clone();
-            let from = members.tasks.len();
             members.tasks.extend(self.with_started(vec![child.clone()], mark).await?);
             // A rerun replaces the task behind the inherited result, or a later, cancelled one.
             let is_later =
@@ -208,10 +163,8 @@ impl Engine {
             }
             if places == 1 {
                 members.child = Some(child);
-                members.child_run = Some(from..members.tasks.len());
             }
         }
-        members.child_run.take_if(|run| run.len() == members.tasks.len());
         Ok(members)
     }
 
@@ -320,10 +273,7 @@ impl Engine {
             tasks.total = tasks.total.max(independent.count() as u32).max(tasks.open);
             tasks.effects = members.iter().map(|(_, header)| header.effects_confirmed).sum();
             if tasks.turns > 0 {
-                let ledgers = members.iter().filter(|it| it.1.has_superseded).map(|it| &it.0);
-                for ledger in Vec::from_iter(ledgers.chain([task])) {
-                    tasks.effects += self.query(ledger, count_collected_effects).await?;
-                }
+                tasks.effects += self.query(task, count_rewound_effects).await?;
             }
             let gates = Vec::from_iter(members.into_iter().map(|(task, _)| (task, Key::Gate)));
             for gate in self.read_each(&gates).await? {

@@ -65,7 +65,7 @@ impl Engine {
         if let Some(ancestor) = self.dependent_ancestor(task, header).await? {
             return Ok(Some(ancestor));
         }
-        if header.children == 0 && header.lineage().chain.is_none() && header.turn().is_none() {
+        if header.effects + header.children == 0 && header.series().is_none() {
             return Ok(None);
         }
         let below = match self.descendants(task, header).await {

@@ -6,9 +6,8 @@ use standfast_domain::plan::Uses;
 use standfast_domain::plan::sensitive::ARGUMENTS;
 use standfast_domain::queries::sensitive;
 use standfast_domain::rules::leases::restricts_tools;
-use standfast_domain::rules::lineage::LineageCommand;
 use standfast_domain::state::outcome::Artifact;
-use standfast_domain::state::record::{EffectClass, Key, LIST_CHUNK, MAIN_EFFECT, Record};
+use standfast_domain::state::record::{Key, LIST_CHUNK, Record};
 use standfast_domain::state::view::{Attempt, View};
 
 use super::{ClaimService, ClaimedAttempt, StepClaimRequest, view_error};
@@ -97,15 +96,6 @@ impl ClaimService {
         if definition.plan.effect.is_some() {
             let declared = self.declared_effect(&request.task, definition, round);
             claimed.effect = Box::pin(declared).await?;
-        }
-        if definition.plan.effect_class() == EffectClass::Idempotent
-            && !self.engine.share_key(&view, &request.step, MAIN_EFFECT).await?
-        {
-            let hold = LineageCommand::HoldOvertaken(claimed.at(&request.worker));
-            if self.engine.command_lineage(&request.task, hold).await? {
-                let (step, attempt) = (claimed.step, claimed.attempt);
-                return Err(CommandRejection::Fenced { step, attempt }.into());
-            }
         }
         Ok(claimed)
     }

@@ -116,15 +116,6 @@ fn has_mismatch(view: &View, at: &Attempt) -> Result<bool, DecideError> {
     Ok(last.is_some_and(|it| it.attempt == at.attempt))
 }
 
-/// Returns the calls whose results the code no longer waits for.
-fn discarded_calls(action: &FunctionAction) -> Vec<StepId> {
-    match action {
-        FunctionAction::Cancel(calls) | FunctionAction::Abandon(calls) => calls.clone(),
-        FunctionAction::Call(new) => new.iter().flat_map(|it| it.call.overtakes.clone()).collect(),
-        _ => Vec::new(),
-    }
-}
-
 fn is_delayed(view: &View, step: &StepId) -> bool {
     view.step(step).is_ok_and(|state| matches!(state.status, StepStatus::Retrying { .. }))
 }
@@ -146,7 +137,6 @@ impl ClaimService {
         if let FunctionAction::Call(calls) = &request.action {
             sent.extend(calls.iter().map(|it| (it.plan.id.clone(), it.call.fingerprint.clone())));
         }
-        let discarded = discarded_calls(&request.action);
         let (ceiling, recorded) = (request.ceiling.clone(), request.recorded);
         let (action, is_queue_paused) = (FunctionAction::Call(Vec::new()), request.is_queue_paused);
         // The request without its calls, which may be large.
@@ -163,11 +153,6 @@ impl ClaimService {
             connected: request.connected.clone(),
         };
         let view = self.execute_request(task, request, actor).await?;
-        for call in &discarded {
-            if view.step(call).is_ok_and(|it| it.children.is_some() && it.cancellation.is_some()) {
-                self.engine.pass_on_discarded_keys(task, call).await?;
-            }
-        }
         let mut synced = Synced::of(&view, &starter, suspends).map_err(view_error)?;
         if has_mismatch(&view, &at).map_err(view_error)? {
             self.after_mismatch(&view, &at.step, has_raised).await?;
@@ -246,7 +231,6 @@ impl ClaimService {
             if !request.start.is_empty() {
                 wants.extend([Key::Gate, Key::Definition(function())]);
             }
-            wants.extend(discarded_calls(&request.action).into_iter().map(Key::Step));
             self.engine.execute(task, Command::Function(Box::new(request)), actor.clone(), wants)
         };
         let suspension =

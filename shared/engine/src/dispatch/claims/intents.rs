@@ -4,7 +4,7 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::recovery::{IntentId, LogEntry, LoggedEffect};
 use standfast_domain::rules::{Command, EffectReporter, Intent, RecoveryCommand};
-use standfast_domain::state::record::{Effect, EffectClass, EffectStatus, Key, NotAppliedReason};
+use standfast_domain::state::record::{Effect, EffectStatus, Key, NotAppliedReason};
 use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::Span;
 
@@ -30,9 +30,7 @@ impl ClaimService {
         actor: &Principal,
     ) -> Result<Option<Effect>, EngineError> {
         let engine = self.engine();
-        if at.attempt > 1 && intent.class == EffectClass::Idempotent {
-            engine.share_key_of_retry(task, &at.step, &intent.name).await?;
-        }
+
         let mut error = StoreError::Unreplicated("the intent is not settled yet".to_owned()).into();
         for _ in 0..PASSES_MAX {
             let timeline = engine.timeline().await?;
@@ -46,10 +44,6 @@ impl ClaimService {
             };
             let is_sending =
                 effect.status == EffectStatus::InFlight && effect.attempt == at.attempt;
-            if is_sending && !engine.share_key(&done.records, &at.step, &intent.name).await? {
-                self.retract_intent(task, at, intent, NotAppliedReason::NotSent, actor).await?;
-                continue;
-            }
             if !is_sending || !effect.class.needs_durable_store() {
                 return Ok(Some(effect));
             }

@@ -18,7 +18,6 @@ pub(super) fn is_folded(key: &Key) -> bool {
             | Key::Definition(_)
             | Key::Needs(..)
             | Key::Superseded(_)
-            | Key::RetryKeys(_)
             | Key::Step(_)
             | Key::Effects(_)
             | Key::Confirmation(_)
@@ -40,7 +39,9 @@ pub(super) fn expected_record(
     key: &Key,
     found: Option<&Record>,
 ) -> Option<Record> {
-    let replayed = match log.view.get(key).ok().flatten()?.clone() {
+    let replayed =
+        log.view.get(key).ok().flatten().cloned().or_else(|| upgrade::only_stored(found))?;
+    let replayed = match replayed {
         Record::Header(header) => {
             Record::Header(Header { next_event: log.next, hash: log.hash.clone(), ..header })
         }

@@ -94,9 +94,6 @@ impl Engine {
         if header.lineage().is_collecting {
             self.collect_replaced(task).await?;
         }
-        if let Some(earlier) = header.lineage().unchecked_start() {
-            self.check_repeated_start(task, earlier).await?;
-        }
         match header_follow_up(header) {
             Some(FollowUp::AdvanceEnding) => {
                 if header.continued().is_some() {

@@ -5,7 +5,6 @@ use standfast_domain::mailbox::mail_check;
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::rules::lineage::LineageCommand;
 use standfast_domain::state::event::{Change, Event, KeyReused, LineageChange, TreeChange};
-use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::Phase;
 use standfast_domain::state::view::View;
 
@@ -27,13 +26,6 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
             | Change::ChildrenLeft { step, .. }
             | Change::ChildrenEnded { step, reached: true, .. } => {
                 core.defer(DeferredWork::MoveChildren(task(), step.clone()));
-            }
-            // The hold's timer renews it, and so repeats the check.
-            Change::StepHeld { hold, .. }
-                if hold.reason == HoldReason::CancelledCall
-                    && header.lineage().unchecked_start().is_some() =>
-            {
-                continues = true;
             }
             Change::StopStrengthened { .. } => core.defer(DeferredWork::MoveAllChildren(task())),
             Change::TreeChanged(TreeChange::CascadeRequested(_)) => continues = true,
@@ -97,7 +89,7 @@ fn withdraw_shortfalls(core: &EngineCore, view: &View, step: &StepId) {
 }
 
 /// If a crash loses this, the earlier task goes on showing the effect as uncertain. Its rules
-/// read the mark that the commit has left there, so it can neither confirm nor pass on the effect.
+/// read the ledger, so it cannot confirm the effect.
 fn notify_failed_call(core: &EngineCore, by: TaskId, reused: &KeyReused) {
     if let Some((task, step)) = reused.from.clone() {
         let (name, key) = (reused.name.clone(), reused.key.clone());

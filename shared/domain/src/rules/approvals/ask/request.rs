@@ -10,7 +10,7 @@ use crate::rules::approvals::audience::{hold, step_approvers};
 use crate::rules::approvals::coverage::all_guards;
 use crate::rules::approvals::standing;
 use crate::rules::decision::{Decision, DecisionContext, digest};
-use crate::rules::effects::holds;
+use crate::rules::effects::repeats;
 use crate::rules::steps::signal;
 use crate::rules::steps::transitions;
 use crate::rules::steps::transitions::{ReadyReason, current_input, is_unapproved};
@@ -139,7 +139,7 @@ pub(crate) fn request(
         let used = StandingChange::Used { step: step.clone(), ask: Box::new(approved) };
         let reason = ReadyReason::Resolved(with.as_ref().map(digest));
         let ready = transitions::ready(view, definition, state, given.now, reason)?;
-        let hold = holds::changed_at_release(view, definition, state, input, given.now)?;
+        let hold = repeats::hold_before_run(view, definition, state, input, given.now)?;
         let mut changes = vec![Change::StandingApproval(used), ready];
         changes.extend(hold.map(|hold| Change::StepHeld { step: step.clone(), hold }));
         return Ok(Decision { changes, payloads });

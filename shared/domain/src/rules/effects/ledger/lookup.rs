@@ -1,0 +1,170 @@
+//! Finds the entry that a new effect repeats.
+
+use super::live_run::{LiveRun, all_of};
+use crate::error::DecideError;
+use crate::state::ledger::{Cursor, Entry, LedgerId, LedgerKey, LedgerRecord, RewoundEntry, Stamp};
+use crate::state::record::{Key, Record, StepStatus};
+use crate::state::view::{View, call_digest};
+
+/// The number of identical entries from which a cursor is worth keeping.
+const CURSOR_FROM: u32 = 8;
+/// The number of entries that are read first. Each further round reads four times as many.
+const FIRST_READ: usize = 4;
+
+/// The result of a look-up.
+#[derive(Default)]
+pub(super) struct Found<'v> {
+    pub entry: Option<&'v Entry>,
+    /// Records that spare the next look-up the same work.
+    pub notes: Vec<(Key, Record)>,
+}
+
+/// What an identical entry is to a new effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    /// No step of the live run accounts for it.
+    Abandoned,
+    /// It is live, but its step can still fail.
+    Pending,
+    /// It stays irrelevant until the ledger's stamp changes.
+    Settled,
+}
+
+/// Returns the oldest entry with a request that is not part of the live run. `own` is the entry of
+/// the step's earlier attempts.
+pub(super) fn identical<'v>(
+    view: &'v View,
+    run: &mut LiveRun<'v>,
+    request: &LedgerId,
+    is_own: impl Fn(&Entry) -> bool,
+) -> Result<Found<'v>, DecideError> {
+    let job = run.job.clone();
+    let Some(list) = view.identical(&job, request)? else { return Ok(Found::default()) };
+    let keeps_cursor = list.end - list.start >= CURSOR_FROM && run.is_shared_with(view.task())?;
+    // It is read before the entries, so a later change of the run changes it too.
+    let stamp = if keeps_cursor { view.stamp(&job)? } else { None };
+    let copy = job.fork.as_ref().unwrap_or(&job.ledger);
+    let cursor = match (list.cursors.get(copy), stamp) {
+        (Some(it), Some(stamp)) if it.stamp == stamp.value && run.is_shared_with(&it.task)? => {
+            Some(it)
+        }
+        _ => None,
+    };
+    let mut position = cursor.map_or(0, |it| it.position).max(list.start);
+    let mut ids = cursor.map(|it| it.pending.clone()).unwrap_or_default();
+    let mut found = Found::default();
+    let mut pending = Vec::new();
+    let mut count = FIRST_READ as u32;
+    loop {
+        let entries = view.entries(&job, ids.iter())?;
+        let standings = all_of(entries.iter().map(|entry| match is_own(entry) {
+            true => Ok(Standing::Pending),
+            false => standing(view, run, entry, request),
+        }))?;
+        for (entry, standing) in entries.into_iter().zip(standings) {
+            pending.extend((standing != Standing::Settled).then(|| entry.id()));
+            found.entry = found.entry.or((standing == Standing::Abandoned).then_some(entry));
+        }
+        if found.entry.is_some() || position >= list.end {
+            break;
+        }
+        let positions = position..list.end.min(position.saturating_add(count));
+        (position, count) = (positions.end, count.saturating_mul(4));
+        let next = all_of(positions.map(|at| view.identical_at(&job, request, at)))?;
+        ids = next.into_iter().flatten().cloned().collect();
+    }
+    if keeps_cursor {
+        let task = view.task().clone();
+        let (key, record) = match stamp {
+            Some(stamp) => {
+                let mut list = list.clone();
+                let cursor = Cursor { stamp: stamp.value.clone(), task, position, pending };
+                list.cursors.insert(copy.clone(), cursor);
+                (LedgerKey::Request(request.clone()), LedgerRecord::Request(list))
+            }
+            None => {
+                let value = LedgerId::of(&(&task, view.header()?.next_event));
+                (LedgerKey::Stamp, LedgerRecord::Stamp(Stamp { value, owner: task }))
+            }
+        };
+        found.notes.push((job.key(key), Record::Ledger(Box::new(record))));
+    }
+    Ok(found)
+}
+
+fn standing<'v>(
+    view: &'v View,
+    run: &mut LiveRun<'v>,
+    entry: &'v Entry,
+    request: &LedgerId,
+) -> Result<Standing, DecideError> {
+    if !entry.stands() || !entry.has_request(request) {
+        return Ok(Standing::Settled);
+    }
+    let Some(holder) = run.holder_of(entry)? else { return Ok(Standing::Abandoned) };
+    let state = view.state_of(&holder.task, &holder.step)?;
+    let has_succeeded = state.is_some_and(|it| matches!(it.status, StepStatus::Succeeded { .. }));
+    Ok(if has_succeeded && holder.overtakes.is_empty() {
+        Standing::Settled
+    } else {
+        Standing::Pending
+    })
+}
+
+/// Returns a rewound entry with a name or a request that the rerun has not accounted for.
+pub(super) fn similar<'v>(
+    view: &'v View,
+    run: &mut LiveRun<'v>,
+    name: &LedgerId,
+    request: Option<&LedgerId>,
+) -> Result<Found<'v>, DecideError> {
+    let shards = RewoundEntry::shards(name, request);
+    let keys = Vec::from_iter(shards.iter().flat_map(|shard| {
+        let scopes = view.rewound_scopes().into_iter().flatten();
+        scopes.map(|scope| view.key_of(scope, Key::Rewound(*shard)))
+    }));
+    view.require(keys.iter().cloned())?;
+    let is_similar = |it: &RewoundEntry| {
+        it.name == *name || (request.is_some() && it.request.as_ref() == request)
+    };
+    let job = run.job.clone();
+    let mut found = Found::default();
+    for key in keys {
+        let listed = view.rewound_shard(&key)?;
+        let similar = Vec::from_iter(listed.iter().filter(|it| is_similar(it)));
+        view.entries(&job, similar.iter().map(|it| &it.entry))?;
+        let untaken = |it: &RewoundEntry| {
+            let entry = view.entry(&job, &it.entry).ok().flatten();
+            entry.filter(|entry| entry.stands() && !entry.is_used_after(it.uses, job.fork.as_ref()))
+        };
+        let open = similar.iter().filter_map(|it| Some((*it, untaken(it)?)));
+        let entries = all_of(open.map(|(rewound, entry)| {
+            let is_accounted = is_expected(view, run, rewound)? || run.holder_of(entry)?.is_some();
+            Ok((!is_accounted).then_some(entry))
+        }))?;
+        if similar.iter().any(|it| untaken(it).is_none()) {
+            let rest = listed.iter().filter(|it| !is_similar(it) || untaken(it).is_some());
+            found.notes.push((key, Record::Rewound(rest.cloned().collect())));
+        }
+        found.entry = entries.into_iter().flatten().min_by_key(|entry| entry.at);
+        if found.entry.is_some() {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+/// Returns true while the call that led to an entry is running again, unchanged. Its siblings in a
+/// fan-out do not replace it.
+fn is_expected(
+    view: &View,
+    run: &mut LiveRun<'_>,
+    rewound: &RewoundEntry,
+) -> Result<bool, DecideError> {
+    let RewoundEntry { task, step, call, .. } = rewound;
+    view.require([Key::Definition, Key::Step].map(|key| view.key_of(task, key(step.clone()))))?;
+    let definition = view.definition_of(task, step)?;
+    Ok(view.state_of(task, step)?.is_none_or(|state| !state.is_settled())
+        && definition.is_some_and(|it| LedgerId::of(&call_digest(&it.plan)) == *call)
+        && !run.is_within(task, step)?)
+}

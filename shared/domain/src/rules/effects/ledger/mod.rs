@@ -1,0 +1,223 @@
+//! Matches a new effect with the [ledger](crate::state::ledger) of its job.
+//!
+//! | Identical entries | The new effect |
+//! | --- | --- |
+//! | one is abandoned, and in flight or being undone | waits |
+//! | one is abandoned, uncertain and idempotent | is its retry, under its key |
+//! | one is abandoned and uncertain otherwise | is held |
+//! | one is abandoned and confirmed | takes its receipt |
+//! | all are live | is sent |
+//! | none is abandoned, but a rewound one has its name or its request | is held |
+//!
+//! An entry is *abandoned* if no step of the [live run](live_run) accounts for it.
+
+mod live_run;
+mod lookup;
+
+use serde_json::Value;
+
+use self::live_run::LiveRun;
+use crate::error::DecideError;
+use crate::plan::EffectClass;
+use crate::state::ledger::{Entry, EntryStatus, LedgerId, LedgerKey};
+use crate::state::record::{
+    Definition, Effect, Key, Payload, Record, StepGroup, StepState, StepStatus, effect_key,
+};
+use crate::state::view::View;
+
+/// An effect that a step is about to send.
+#[derive(Clone, Copy)]
+pub(crate) struct NewEffect<'a> {
+    pub step: &'a Definition,
+    pub state: &'a StepState,
+    pub name: &'a str,
+    pub class: EffectClass,
+    /// The step's input, which is the request unless `request` is set.
+    pub input: &'a Value,
+    pub request: Option<&'a Payload>,
+    pub request_sha256: &'a str,
+}
+
+impl NewEffect<'_> {
+    pub(super) fn is_opaque(&self) -> bool {
+        self.step.is_opaque(self.name)
+    }
+
+    pub(super) fn id(&self, view: &View) -> LedgerId {
+        self.step.request_id(view.task(), self.name, self.input, self.request_sha256)
+    }
+
+    /// Returns true if the provider would deduplicate this effect under an entry's key.
+    pub(super) fn can_resend(&self, view: &View, entry: &Entry) -> bool {
+        [self.class, entry.class] == [EffectClass::Idempotent; 2]
+            && entry.status == EntryStatus::Open
+            && entry.has_request(&self.id(view))
+    }
+}
+
+/// What the ledger says about a new effect.
+#[derive(Clone, Copy)]
+pub(crate) enum Verdict<'v> {
+    /// The step's own record of the effect applies. It is `stale` if an earlier round made it.
+    Own {
+        is_stale: bool,
+    },
+    Send,
+    Retry(&'v Entry),
+    Take(&'v Entry),
+    Wait(&'v Entry),
+    Hold(&'v Entry),
+}
+
+/// A verdict, and the records to store with any decision that follows it.
+pub(crate) struct Judgement<'v> {
+    pub verdict: Verdict<'v>,
+    pub notes: Vec<(Key, Record)>,
+}
+
+impl<'v> From<Verdict<'v>> for Judgement<'v> {
+    fn from(verdict: Verdict<'v>) -> Self {
+        Self { verdict, notes: Vec::new() }
+    }
+}
+
+/// Looks up a new effect. Decisions and previews both come from this function.
+pub(crate) fn judge<'v>(view: &'v View, new: NewEffect<'v>) -> Result<Judgement<'v>, DecideError> {
+    let (task, step) = (view.task(), &new.step.plan.id);
+    view.require([Key::Meta, Key::Effects(step.clone())])?;
+    let mut run = LiveRun::of(view, new.step, new.state)?;
+    let recorded = view.effects(step)?.remove(new.name);
+    let key = match &recorded {
+        Some(effect) => effect.key(task, step, new.name),
+        None => effect_key(task, step, new.name, 1),
+    };
+    let (own_id, request) = (LedgerId::of_key(&key), new.id(view));
+    let keys = [LedgerKey::Entry(own_id.clone()), LedgerKey::Request(request.clone())];
+    view.require(keys.map(|key| run.job.key(key)))?;
+
+    let own = recorded.filter(|effect| effect.is_open() || effect.is_confirmed());
+    let standing =
+        own.as_ref().map(|own| own_standing(view, &run, new, own, &own_id)).transpose()?;
+    match standing {
+        Some(OwnStanding::Current) => return Ok(Verdict::Own { is_stale: false }.into()),
+        Some(OwnStanding::Repeated) => return Ok(Verdict::Own { is_stale: true }.into()),
+        Some(OwnStanding::Changed | OwnStanding::Spent) | None => {}
+    }
+    if new.state.allowed_repeats.iter().any(|allowed| allowed == new.name) {
+        return Ok(Verdict::Send.into());
+    }
+
+    let is_own_attempt = |entry: &Entry| {
+        entry.sender().is_some_and(|it| it.is(task, step) && it.round == new.state.round)
+    };
+    let lookup::Found { entry, mut notes } =
+        lookup::identical(view, &mut run, &request, is_own_attempt)?;
+    let verdict = match entry {
+        Some(entry) if entry.key == key && own.is_some_and(|it| it.is_confirmed()) => {
+            Verdict::Own { is_stale: true }
+        }
+        Some(entry) => verdict_on(view, new, entry)?,
+        None if standing == Some(OwnStanding::Changed) => Verdict::Own { is_stale: true },
+        None if new.step.step_group() != StepGroup::Main => Verdict::Send,
+        None => {
+            let request = (!new.is_opaque()).then(|| LedgerId::of(&new.request_sha256));
+            let name = new.step.effect_name_id(new.name);
+            let similar = lookup::similar(view, &mut run, &name, request.as_ref())?;
+            notes.extend(similar.notes);
+            similar.entry.map_or(Verdict::Send, Verdict::Hold)
+        }
+    };
+    Ok(Judgement { verdict, notes })
+}
+
+/// How the effect that a step has recorded relates to the one that it is about to send.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OwnStanding {
+    /// This run of the step has recorded it.
+    Current,
+    /// An earlier run has, with the same request, or with one whose outcome must be found first.
+    Repeated,
+    /// An earlier run has, with another request.
+    Changed,
+    /// It was undone, or another step accounts for it now.
+    Spent,
+}
+
+fn own_standing(
+    view: &View,
+    run: &LiveRun<'_>,
+    new: NewEffect<'_>,
+    own: &Effect,
+    id: &LedgerId,
+) -> Result<OwnStanding, DecideError> {
+    let step = &new.step.plan.id;
+    let entry = view.entry(&run.job, id)?;
+    let Some((entry, holder)) = entry.and_then(|it| Some((it, it.holder(view.task(), step)?)))
+    else {
+        return Ok(OwnStanding::Current);
+    };
+    Ok(if view.is_resent_elsewhere(step, new.name, own)? {
+        OwnStanding::Spent
+    } else if holder.round == new.state.round {
+        OwnStanding::Current
+    } else if entry.status == EntryStatus::Undone
+        || entry.is_used_after(holder.number, run.job.fork.as_ref())
+    {
+        OwnStanding::Spent
+    } else if own.request_sha256 == new.request_sha256 || own.is_unresolved() {
+        OwnStanding::Repeated
+    } else {
+        OwnStanding::Changed
+    })
+}
+
+/// Applies the table to an abandoned entry with the new effect's name and arguments.
+fn verdict_on<'v>(
+    view: &View,
+    new: NewEffect<'_>,
+    entry: &'v Entry,
+) -> Result<Verdict<'v>, DecideError> {
+    if is_busy(view, entry)? {
+        return Ok(Verdict::Wait(entry));
+    }
+    let is_exact = entry.request_sha256 == new.request_sha256
+        && !new.is_opaque()
+        && !entry.is_manual
+        && !entry.is_doubtful;
+    Ok(if is_exact && new.can_resend(view, entry) {
+        Verdict::Retry(entry)
+    } else if is_exact && receipt(view, entry)?.is_some() {
+        Verdict::Take(entry)
+    } else {
+        Verdict::Hold(entry)
+    })
+}
+
+/// Returns true while a step is sending or undoing an effect, and needs no operator to finish.
+pub(crate) fn is_busy(view: &View, entry: &Entry) -> Result<bool, DecideError> {
+    let (task, step, round) = match (entry.status, entry.sender(), &entry.undo) {
+        (EntryStatus::Open, Some(sender), _) => (&sender.task, &sender.step, Some(sender.round)),
+        (EntryStatus::Confirmed, _, Some((task, step))) => (task, step, None),
+        _ => return Ok(false),
+    };
+    view.require([Key::Header, Key::Step(step.clone())].map(|key| view.key_of(task, key)))?;
+    let is_active = view.state_of(task, step)?.is_some_and(|state| {
+        // An undo that has failed may still be retried, so its effect cannot be relied on.
+        let is_held = round.is_some() && matches!(state.status, StepStatus::Held { .. });
+        round.is_none_or(|round| round == state.round) && !state.is_settled() && !is_held
+    });
+    Ok(is_active && view.header_of(task)?.is_some_and(|header| !header.state.is_final()))
+}
+
+/// Returns an entry's receipt, unless it has none or its task has been deleted.
+pub(crate) fn receipt<'v>(
+    view: &'v View,
+    entry: &Entry,
+) -> Result<Option<&'v Payload>, DecideError> {
+    for key in entry.holders.iter().filter_map(|holder| view.receipt_key_of(holder)) {
+        if let Some(Record::Payload(receipt)) = view.get(&key)? {
+            return Ok(Some(receipt));
+        }
+    }
+    Ok(None)
+}

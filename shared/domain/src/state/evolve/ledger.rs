@@ -1,0 +1,433 @@
+//! Keeps the job's [ledger](crate::state::ledger) in step with a task's effects. No record of the
+//! task depends on the ledger, so a log replays without it.
+
+use std::collections::BTreeMap;
+
+use crate::canonical::digest_of;
+use crate::error::DecideError;
+use crate::ids::{StepId, TaskId};
+use crate::state::event::{Change, Event, JournalChange, LineageChange, TreeChange};
+use crate::state::ledger::{
+    Entry, EntryStatus, Holder, Job, LedgerId, LedgerKey, LedgerRecord, ReceiptLocation,
+    RewoundEntry, Role, Stamp,
+};
+use crate::state::record::{
+    Claim, Effect, EffectClass, EffectStatus, Key, MAIN_EFFECT, Record, TaskOutcome, effect_key,
+};
+use crate::state::view::View;
+use crate::time::Time;
+
+/// A step's use of an effect, which the ledger may not have yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EffectUse {
+    /// The entry to create if there is none. It has no holders.
+    pub(crate) entry: Entry,
+    pub(crate) request: LedgerId,
+    pub(crate) holder: Holder,
+}
+
+impl EffectUse {
+    /// Describes a step's current effect, which must be open or confirmed.
+    pub(crate) fn of(
+        view: &View,
+        step: &StepId,
+        name: &str,
+        effect: &Effect,
+        role: Role,
+        at: Time,
+    ) -> Result<Self, DecideError> {
+        let definition = view.definition(step)?;
+        let state = view.step(step)?;
+        let input = view.step_input(definition, &state)?;
+        let receipt = match effect.status {
+            EffectStatus::Confirmed { output_round: Some(round), .. } => {
+                Some(ReceiptLocation::Output(round))
+            }
+            EffectStatus::Confirmed { .. } => Some(ReceiptLocation::Record(name.to_owned())),
+            _ => None,
+        };
+        let entry = Entry {
+            key: effect.key(view.task(), step, name),
+            class: effect.class,
+            status: if receipt.is_some() { EntryStatus::Confirmed } else { EntryStatus::Open },
+            request_sha256: effect.sent_sha256().to_owned(),
+            worker: effect.worker.clone(),
+            at: effect.intended_at,
+            is_manual: effect.is_manual,
+            is_doubtful: false,
+            undo: None,
+            holders: Vec::new(),
+            uses: 0,
+            listed: Vec::new(),
+        };
+        let is_replaced = effect.sent_sha256() != effect.request_sha256;
+        let holder = Holder {
+            role: if is_replaced { Role::Replaced } else { role },
+            receipt,
+            ..holder(view, step, name, effect.generation, at)?
+        };
+        let request = definition.request_id(view.task(), name, input, effect.sent_sha256());
+        Ok(Self { entry, request, holder })
+    }
+
+    /// Returns the records that [`enter`] reads.
+    pub(crate) fn keys(&self, job: &Job) -> [Key; 2] {
+        [LedgerKey::Entry(self.entry.id()), LedgerKey::Request(self.request.clone())]
+            .map(|key| job.key(key))
+    }
+}
+
+/// Describes the current run of a step.
+fn holder(
+    view: &View,
+    step: &StepId,
+    name: &str,
+    generation: u32,
+    at: Time,
+) -> Result<Holder, DecideError> {
+    let call = view.definition(step)?.call.as_ref();
+    Ok(Holder {
+        task: view.task().clone(),
+        step: step.clone(),
+        round: view.step(step)?.round,
+        name: name.to_owned(),
+        generation,
+        role: Role::Sent,
+        number: 1,
+        at,
+        fork: view.job()?.fork,
+        receipt: None,
+        overtakes: call.map(|call| call.overtakes.clone()).unwrap_or_default(),
+    })
+}
+
+/// Records that the current run of a step has sent or taken its effect.
+pub(super) fn held(
+    view: &mut View,
+    step: &StepId,
+    name: &str,
+    role: Role,
+    at: Time,
+) -> Result<(), DecideError> {
+    held_in_round(view, step, name, role, None, at)
+}
+
+pub(super) fn held_in_round(
+    view: &mut View,
+    step: &StepId,
+    name: &str,
+    role: Role,
+    round: Option<u32>,
+    at: Time,
+) -> Result<(), DecideError> {
+    let effect = view.effects(step)?.remove(name);
+    let Some(effect) = effect.filter(|it| it.is_open() || it.is_confirmed()) else { return Ok(()) };
+    let mut used = EffectUse::of(view, step, name, &effect, role, at)?;
+    used.holder.round = round.unwrap_or(used.holder.round);
+    enter(view, &view.job()?, used)
+}
+
+/// Records a receipt, which may arrive after its step has been rewound.
+pub(super) fn confirmed(
+    view: &mut View,
+    step: &StepId,
+    name: &str,
+    at: Time,
+) -> Result<(), DecideError> {
+    let entry = view.entry_of_key(&key_of(view, step, name)?)?;
+    let round = entry.and_then(|entry| entry.holder(view.task(), step)).map(|it| it.round);
+    held_in_round(view, step, name, Role::Sent, round, at)
+}
+
+/// Enters a declared idempotent effect, whose claim is its intent.
+pub(super) fn claimed(view: &mut View, step: &StepId, claim: &Claim) -> Result<(), DecideError> {
+    let definition = view.definition(step)?;
+    if definition.plan.effect_class() != EffectClass::Idempotent || definition.plan.function {
+        return Ok(());
+    }
+    let at = claim.started_at;
+    let own = view.effects(step)?.remove(MAIN_EFFECT);
+    match &own {
+        Some(own) if own.is_confirmed() => return Ok(()),
+        Some(own) if own.is_open() => return held(view, step, MAIN_EFFECT, Role::Sent, at),
+        _ => {}
+    }
+    let input = view.step_input(definition, &*view.step(step)?)?;
+    let request_sha256 = digest_of(&*definition.request(input));
+    let used = EffectUse {
+        request: definition.request_id(view.task(), MAIN_EFFECT, input, &request_sha256),
+        holder: holder(view, step, MAIN_EFFECT, own.map_or(1, |it| it.generation), at)?,
+        entry: Entry {
+            key: key_of(view, step, MAIN_EFFECT)?,
+            class: EffectClass::Idempotent,
+            status: EntryStatus::Open,
+            request_sha256,
+            worker: claim.worker.clone(),
+            at,
+            is_manual: false,
+            is_doubtful: false,
+            undo: None,
+            holders: Vec::new(),
+            uses: 0,
+            listed: Vec::new(),
+        },
+    };
+    enter(view, &view.job()?, used)
+}
+
+fn key_of(view: &View, step: &StepId, name: &str) -> Result<String, DecideError> {
+    Ok(match view.effects(step)?.get(name) {
+        Some(effect) => effect.key(view.task(), step, name),
+        None => effect_key(view.task(), step, name, 1),
+    })
+}
+
+/// Adds a holder to an entry, and creates the entry if there is none.
+pub(crate) fn enter(view: &mut View, job: &Job, used: EffectUse) -> Result<(), DecideError> {
+    let EffectUse { entry: new, request, mut holder } = used;
+    let id = new.id();
+    let is_sender = holder.role == Role::Sent;
+    let mut entry = match view.entry(job, &id)?.cloned() {
+        // The key was free, so it may be used for another request.
+        Some(old) if is_sender && is_reusable(&old, &new, &holder) => {
+            Entry { holders: old.holders, uses: old.uses, listed: old.listed, ..new }
+        }
+        Some(mut old) => {
+            // A migration enters the holders of an effect in any order.
+            let knows_outcome = is_sender
+                || (holder.number == 0 && holder.role == Role::Replaced)
+                || new.status == EntryStatus::Undone;
+            if knows_outcome && old.stands() && new.status != EntryStatus::Open {
+                (old.status, old.is_manual) = (new.status, new.is_manual);
+            }
+            // An operator has kept an effect without knowing its result.
+            holder.receipt.take_if(|_| old.status != EntryStatus::Confirmed);
+            add_holder(&mut old, holder);
+            return put(view, job, LedgerKey::Entry(id), LedgerRecord::Entry(old));
+        }
+        None => new,
+    };
+    let mut list = view.identical(job, &request)?.cloned().unwrap_or_default();
+    if let Some(previous) = list.latest.replace(id.clone()) {
+        let key = job.key(LedgerKey::Position(request.clone(), list.end - 1));
+        view.create(key, Record::Ledger(Box::new(LedgerRecord::Position(previous))));
+    }
+    entry.listed.push((request.clone(), list.end));
+    list.end += 1;
+    add_holder(&mut entry, holder);
+    put(view, job, LedgerKey::Request(request), LedgerRecord::Request(list))?;
+    put(view, job, LedgerKey::Entry(id), LedgerRecord::Entry(entry))
+}
+
+/// An idempotent attempt that was interrupted leaves an open entry, but no effect in its step.
+fn is_reusable(old: &Entry, new: &Entry, holder: &Holder) -> bool {
+    let is_own = || old.sender().is_some_and(|sender| sender.is(&holder.task, &holder.step));
+    old.status == EntryStatus::NotSent
+        || (old.status == EntryStatus::Open && old.request_sha256 != new.request_sha256 && is_own())
+}
+
+fn add_holder(entry: &mut Entry, mut new: Holder) {
+    let is_same = |old: &Holder| old.is(&new.task, &new.step) && old.round == new.round;
+    let is_resent = entry.status == EntryStatus::Open
+        && new.role == Role::Sent
+        && entry.sender().is_some_and(|sender| !is_same(sender));
+    if let Some(index) = entry.holders.iter().position(is_same) {
+        let old = &mut entry.holders[index];
+        if !is_resent {
+            if new.receipt.is_some() {
+                (old.receipt, old.generation) = (new.receipt, new.generation);
+            }
+            return;
+        }
+        entry.holders.remove(index);
+    }
+    if new.number > 0 {
+        entry.uses += 1;
+        new.number = entry.uses;
+    }
+    entry.holders.push(new);
+}
+
+fn put(
+    view: &mut View,
+    job: &Job,
+    key: LedgerKey,
+    record: LedgerRecord,
+) -> Result<(), DecideError> {
+    view.put(job.key(key), Some(Record::Ledger(Box::new(record))))
+}
+
+/// Updates the entry with an idempotency key, if there is one.
+fn edit(view: &mut View, key: &str, edit: impl FnOnce(&mut Entry)) -> Result<(), DecideError> {
+    let Some(mut entry) = view.entry_of_key(key)?.cloned() else { return Ok(()) };
+    edit(&mut entry);
+    put(view, &view.job()?, LedgerKey::Entry(entry.id()), LedgerRecord::Entry(entry))
+}
+
+/// Records that an operator has let a step send an effect besides the one with `key`.
+pub(super) fn sent_also(
+    view: &mut View,
+    step: &StepId,
+    name: &str,
+    key: &str,
+    role: Role,
+    at: Time,
+) -> Result<(), DecideError> {
+    let holder = Holder { role, ..holder(view, step, name, 0, at)? };
+    edit(view, key, |entry| add_holder(entry, holder))
+}
+
+/// Records that a step's current effect did not happen.
+pub(super) fn not_sent(view: &mut View, step: &StepId, name: &str) -> Result<(), DecideError> {
+    let task = view.task().clone();
+    edit(view, &key_of(view, step, name)?, |entry| {
+        if entry.status == EntryStatus::Open && entry.sender().is_some_and(|it| it.is(&task, step))
+        {
+            entry.status = EntryStatus::NotSent;
+        }
+    })
+}
+
+/// Records the step that undoes an effect, or that it has succeeded.
+pub(super) fn undo(view: &mut View, step: &StepId, is_done: bool) -> Result<(), DecideError> {
+    let Some(of) = &view.definition(step)?.undo_of else { return Ok(()) };
+    let undo = Some((view.task().clone(), step.clone()));
+    edit(view, &of.key(view.task()), |entry| {
+        entry.undo = undo;
+        if is_done {
+            entry.status = EntryStatus::Undone;
+        }
+    })
+}
+
+/// Keeps the effects of a step in the live run, although its corrected output has a new round.
+pub(super) fn corrected(
+    view: &mut View,
+    step: &StepId,
+    before: u32,
+    at: Time,
+) -> Result<(), DecideError> {
+    if view.step(step)?.effects == 0 {
+        return Ok(());
+    }
+    for (name, effect) in view.effects(step)? {
+        let entry = view.entry_of_key(&effect.key(view.task(), step, &name))?;
+        if entry.and_then(|it| it.holder(view.task(), step)).is_some_and(|it| it.round == before) {
+            held(view, step, &name, Role::Took, at)?;
+        }
+    }
+    Ok(())
+}
+
+/// Lists entries that this task, and those that it starts, are expected to take.
+pub(crate) fn rewound(view: &mut View, entries: &[RewoundEntry]) -> Result<(), DecideError> {
+    let scope = view.rewound_scope()?.clone();
+    let mut shards: BTreeMap<Key, BTreeMap<&LedgerId, &RewoundEntry>> = BTreeMap::new();
+    for entry in entries {
+        for shard in RewoundEntry::shards(&entry.name, entry.request.as_ref()) {
+            let key = view.key_of(&scope, Key::Rewound(shard));
+            shards.entry(key).or_default().insert(&entry.entry, entry);
+        }
+    }
+    view.require(shards.keys().cloned())?;
+    for (key, mut new) in shards {
+        let mut listed = view.rewound_shard(&key)?.to_vec();
+        listed.retain(|old| !new.contains_key(&old.entry));
+        // The order of the intents decides which one a hold shows.
+        let ordered = entries.iter().filter_map(|entry| new.remove(&entry.entry));
+        listed.extend(ordered.map(|it| RewoundEntry { task: view.task().clone(), ..it.clone() }));
+        view.put(key, Some(Record::Rewound(listed)))?;
+    }
+    Ok(())
+}
+
+/// Invalidates the job's cursors if an event can take finished work out of the live run.
+pub(super) fn restamp(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let header = view.header()?;
+    let is_cut = match &event.change {
+        _ if header.effects + header.children == 0 => false,
+        Change::ChildrenEnded { ended, .. } => {
+            ended.iter().any(|it| it.outcome != TaskOutcome::Completed)
+        }
+        // A parent records the end of its child tasks in batches.
+        Change::TaskEnded { ending, .. } => *ending != TaskOutcome::Completed && !header.is_child,
+        Change::StepFailed { step, .. } | Change::StepSkipped { step, .. } => {
+            view.step(step)?.children.is_some()
+        }
+        Change::ChildrenPlanned { round, .. } => *round > 1,
+        Change::TaskRewound(_)
+        | Change::StepsRewound(_)
+        | Change::RoundOpened { .. }
+        | Change::StepsRepeated { .. }
+        | Change::ChildrenRestarted { .. }
+        | Change::JournalChanged(
+            JournalChange::Cancelled { .. }
+            | JournalChange::Abandoned { .. }
+            | JournalChange::Withdrawn { .. }
+            | JournalChange::Kept { .. },
+        )
+        | Change::TreeChanged(TreeChange::Lineage(
+            LineageChange::Superseded { .. } | LineageChange::TurnUnsaved,
+        )) => true,
+        _ => false,
+    };
+    if !is_cut {
+        return Ok(());
+    }
+    let job = view.job()?;
+    let stamp = view.stamp(&job)?.map(|old| {
+        let value = LedgerId::of(&(&old.value, view.task()));
+        Record::Ledger(Box::new(LedgerRecord::Stamp(Stamp { value, owner: old.owner.clone() })))
+    });
+    // Writing an absent stamp back guards it, so that a cursor cannot miss this commit.
+    view.put(job.key(LedgerKey::Stamp), stamp)
+}
+
+/// Removes a deleted task from some entries of a ledger, and those that no other task holds.
+pub fn release(view: &mut View, ledger: &TaskId, ids: &[LedgerId]) -> Result<(), DecideError> {
+    let job = &Job { ledger: ledger.clone(), fork: None };
+    let task = view.task().clone();
+    let entries = Vec::from_iter(view.entries(job, ids.iter())?.into_iter().cloned());
+    let lists = entries.iter().flat_map(|entry| &entry.listed).flat_map(|(request, position)| {
+        let at = |position| LedgerKey::Position(request.clone(), position);
+        [LedgerKey::Request(request.clone()), at(*position), at(position + 1)]
+    });
+    view.require(lists.chain([LedgerKey::Stamp]).map(|key| job.key(key)))?;
+    if view.stamp(job)?.is_some_and(|stamp| stamp.owner == task) {
+        view.put(job.key(LedgerKey::Stamp), None)?;
+    }
+    for mut entry in entries {
+        entry.holders.retain(|holder| holder.task != task);
+        if !entry.holders.is_empty() {
+            put(view, job, LedgerKey::Entry(entry.id()), LedgerRecord::Entry(entry))?;
+            continue;
+        }
+        view.put(job.key(LedgerKey::Entry(entry.id())), None)?;
+        for (request, position) in entry.listed {
+            unlist(view, job, request, position)?;
+        }
+    }
+    Ok(())
+}
+
+fn unlist(view: &mut View, job: &Job, request: LedgerId, position: u32) -> Result<(), DecideError> {
+    /// The positions that are read at once in search of the oldest remaining entry.
+    const READ_AHEAD: u32 = 256;
+    let Some(mut list) = view.identical(job, &request)?.cloned() else { return Ok(()) };
+    list.latest.take_if(|_| position + 1 == list.end);
+    view.put(job.key(LedgerKey::Position(request.clone(), position)), None)?;
+    while list.start + 1 < list.end {
+        let at = |position| job.key(LedgerKey::Position(request.clone(), position));
+        if !view.knows(&at(list.start)) {
+            view.require((list.start..list.end.min(list.start + READ_AHEAD)).map(at))?;
+        }
+        if view.get(&at(list.start))?.is_some() {
+            break;
+        }
+        list.start += 1;
+    }
+    match list.start + 1 >= list.end && list.latest.is_none() {
+        true => view.put(job.key(LedgerKey::Request(request)), None),
+        false => put(view, job, LedgerKey::Request(request), LedgerRecord::Request(list)),
+    }
+}

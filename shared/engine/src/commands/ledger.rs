@@ -1,0 +1,109 @@
+//! Changes a job's ledger without a command of one of its tasks.
+
+use std::collections::BTreeMap;
+
+use standfast_domain::commit::stage::held_entries;
+use standfast_domain::commit::{Commit, Guard, IndexChange, Scope};
+use standfast_domain::error::DecideError;
+use standfast_domain::ids::TaskId;
+use standfast_domain::state::evolve::release_entries;
+use standfast_domain::state::index::{SEPARATOR, task_range};
+use standfast_domain::state::ledger::{HELD_ENTRIES, LedgerId};
+use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::view::View;
+
+use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, StoreError};
+use crate::{Engine, EngineError, retry_on_conflict};
+
+/// The number of entries that one commit releases. Each has up to three records.
+const RELEASED_MAX: usize = 50;
+
+impl Engine {
+    /// Removes a deleted task from the ledger entries that it holds.
+    pub(crate) async fn release_entries(&self, task: &TaskId) -> Result<(), EngineError> {
+        let (after, before) = task_range(task);
+        let all = IndexRange::first_page(task.partition(), HELD_ENTRIES);
+        let range = [IndexRange { after, before: Some(before), limit: RELEASED_MAX, ..all }];
+        loop {
+            let page = self.store().read_ranges(&range).await?.concat();
+            let is_last = page.len() < RELEASED_MAX;
+            // A task ID that was used twice can have entries in two ledgers.
+            let mut ledgers: BTreeMap<TaskId, (Vec<LedgerId>, Vec<IndexChange>)> = BTreeMap::new();
+            for member in page {
+                let (ledger, entry) = parse_member(&member).ok_or_else(|| {
+                    StoreError::Corrupt(format!("entry `{member}` of index `{HELD_ENTRIES}`"))
+                })?;
+                let (entries, members) = ledgers.entry(ledger).or_default();
+                entries.push(entry);
+                members.push(IndexChange::remove((HELD_ENTRIES, member)));
+            }
+            for (ledger, (entries, members)) in &ledgers {
+                self.edit_ledger(task, members, |view| release_entries(view, ledger, entries))
+                    .await?;
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Commits an edit of records that no log covers, on behalf of a task. They must all have one
+    /// scope. A full store accepts it, because deletions and start-ups need it.
+    pub(crate) async fn edit_ledger(
+        &self,
+        task: &TaskId,
+        indexes: &[IndexChange],
+        edit: impl Fn(&mut View) -> Result<(), DecideError>,
+    ) -> Result<(), EngineError> {
+        retry_on_conflict(|| async {
+            let mut view = View::new(task.clone());
+            loop {
+                let savepoint = view.savepoint();
+                match edit(&mut view) {
+                    Ok(()) => break,
+                    Err(DecideError::Rejected(rejection)) => return Err(rejection.into()),
+                    Err(DecideError::MissingRecords(keys)) => {
+                        view.rollback(savepoint);
+                        self.load_versioned(&mut view, keys).await?;
+                    }
+                }
+            }
+            view.drop_unchanged();
+            let owner = view.changes().find_map(|(key, ..)| key.other_task()).unwrap_or(task);
+            let mut commit =
+                Commit { may_exceed_limit: true, ..self.new_commit(Scope::Task(owner.clone())) };
+            for (key, _, record) in view.changes() {
+                commit.guards.push(Guard::new(key.field(), view.version(key)));
+                commit.writes.push((key.field(), record.map(Record::encode)));
+            }
+            let commit = commit.change_indexes(held_entries(&view).chain(indexes.iter().cloned()));
+            Ok(self.commit_raw(commit).await?.then_some(()))
+        })
+        .await
+    }
+
+    /// Loads records into a view, with the versions that a commit has to guard.
+    async fn load_versioned(&self, view: &mut View, keys: Vec<Key>) -> Result<(), EngineError> {
+        let parts = keys.chunk_by(|one, other| one.other_task() == other.other_task());
+        let loads = Vec::from_iter(parts.flat_map(|keys| keys.chunks(BATCH_MAX)).map(|keys| {
+            let owner = keys[0].other_task().unwrap_or(view.task());
+            LoadRequest {
+                scope: Scope::Task(owner.clone()),
+                fields: keys.iter().map(Key::field).collect(),
+            }
+        }));
+        let loaded = self.store().load(&loads).await?.1.into_iter().flatten();
+        for (key, stored) in keys.into_iter().zip(loaded) {
+            let record = stored.as_ref().map(|stored| Record::decode(&key, &stored.bytes));
+            let record =
+                record.transpose().map_err(|error| StoreError::Corrupt(error.to_string()))?;
+            view.load(key, record, stored.map(|stored| stored.version));
+        }
+        Ok(())
+    }
+}
+
+fn parse_member(member: &str) -> Option<(TaskId, LedgerId)> {
+    let (ledger, entry) = member.split_once(SEPARATOR)?.1.split_once(SEPARATOR)?;
+    Some((TaskId::parse(ledger).ok()?, LedgerId(entry.to_owned())))
+}
