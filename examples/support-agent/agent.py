@@ -13,7 +13,7 @@ async def think(messages: list[dict]) -> dict:
     return await services.ask_model(messages)
 
 
-@app.step(effect="irreversible", approval=True)
+@app.step(effect="irreversible", once="refund:${{ args.order }}", approval=True)
 async def refund(order: str, cents: int) -> dict:
     return await services.send_refund(order, cents)
 

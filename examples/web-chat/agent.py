@@ -1,6 +1,6 @@
 """The support conversation. Run this file to start its worker."""
 
-from pydantic_ai import Agent, ModelMessage, capture_run_messages
+from pydantic_ai import Agent, ModelMessage, ModelRetry, RunContext, capture_run_messages
 from stand_ins import ORDERS, choose_model, send_refund
 
 from standfast import App, current_attempt, current_tenant, publish
@@ -18,10 +18,19 @@ def list_orders() -> dict:
     return ORDERS[current_tenant()]
 
 
-@agent.tool_plain(metadata={"standfast": {"effect": "idempotent", "approval": {"by": "end_user"}}})
+def check_amount(_: RunContext, order: str, cents: int) -> None:
+    """The customer both prompts the model and approves, so the shop's rules are enforced here."""
+    if not 0 < cents <= ORDERS[current_tenant()].get(order, {}).get("cents", 0):
+        raise ModelRetry("That amount was not paid for this order.")
+
+
+REFUND = {"effect": "idempotent", "once": "refund:${{ args.order }}", "approval": {"by": "end_user"}}
+
+
+@agent.tool_plain(args_validator=check_amount, metadata={"standfast": REFUND})
 def refund(order: str, cents: int) -> dict:
     """Refunds an order, once the customer has confirmed the amount."""
-    return send_refund(current_tenant(), order, cents, current_attempt().effect_key)
+    return send_refund(cents, current_attempt().effect_key)
 
 
 @app.conversation(budget={"tokens": 1_000_000})

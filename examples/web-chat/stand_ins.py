@@ -23,17 +23,12 @@ POLICY = (
 )
 SECONDS_PER_WORD = 0.08
 
-# The idempotency key of each refunded order. A real provider remembers them after a restart.
-refunds: dict[tuple[str, str], str] = {}
+# The receipts by idempotency key. A real provider remembers them after a restart.
+refunds: dict[str, dict] = {}
 
 
-def send_refund(tenant: str, order: str, cents: int, idempotency_key: str) -> dict:
-    # The customer both prompts the model and approves, so the shop's rules are enforced here.
-    if not 0 < cents <= ORDERS[tenant].get(order, {}).get("cents", 0):
-        return {"error": "That amount was not paid for this order."}
-    if refunds.setdefault((tenant, order), idempotency_key) != idempotency_key:
-        return {"error": "This order has already been refunded."}
-    return {"refunded_cents": cents}
+def send_refund(cents: int, idempotency_key: str) -> dict:
+    return refunds.setdefault(idempotency_key, {"refunded_cents": cents})
 
 
 def choose_model() -> str | FunctionModel:
@@ -60,7 +55,8 @@ def follow_script(message: ModelMessage) -> tuple[str, DeltaToolCall | None]:
     if latest.outcome == "denied":
         return "All right, I have not refunded anything.", None
     if latest.tool_name == "refund":
-        return latest.content.get("error", "Done. Your refund is on its way."), None
+        is_refused = latest.part_kind == "retry-prompt"
+        return latest.content if is_refused else "Done. Your refund is on its way.", None
     number, order = next(iter(latest.content.items()))
     call = DeltaToolCall("refund", json.dumps({"order": number, "cents": order["cents"]}))
     return f"Sorry about your {order['item']}. I can refund it in full.", call

@@ -222,6 +222,12 @@ fn lost_writes_repeat_no_effect_and_revive_no_task() {
     run_seeds("lost-writes", SEEDS, run_seed, &MUST_OCCUR.map(str::to_owned));
 }
 
+#[test]
+fn once_keys_pay_each_order_once() {
+    use guarantees::once::{MUST_OCCUR, SEEDS, run_seed};
+    run_seeds("once", SEEDS, run_seed, &MUST_OCCUR.map(str::to_owned));
+}
+
 /// Seeds beyond the default run that have found a defect.
 #[test]
 fn regression_seeds_pass() {

@@ -34,6 +34,9 @@ pub enum CommandRejection {
     /// The step has limits, which the engine must pass before it repeats the claim.
     #[error("claim step `{}`: it must pass its limits first", .0.ticket.step)]
     PermitRequired(Box<crate::flow::PermitRequest>),
+    /// The step has a `once` key, which the engine must acquire before it repeats the claim.
+    #[error("claim step `{0}`: it must acquire its `once` key first")]
+    OnceKeyRequired(StepId),
     /// The step is waiting for a limit.
     #[error("claim step `{0}`: it is waiting for a concurrency or rate limit")]
     Throttled(StepId),

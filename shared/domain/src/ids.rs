@@ -339,6 +339,12 @@ impl TaskId {
         Self(text)
     }
 
+    /// Returns the ID to try next if an earlier task with the same cause still has this one.
+    #[must_use]
+    pub fn alternative(&self) -> Self {
+        Self::child(self, ["~alternative"])
+    }
+
     fn from_bytes(bytes: &[u8]) -> Self {
         let mut text = format_compact!("t{:02x}-", bytes[0] % PARTITIONS);
         push_letters(&mut text, &bytes[1..]);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::error::DecideError;
+use crate::flow::once::{OnceKey, OnceRecord};
 use crate::ids::{HandlerName, Principal, StepId, TaskId};
 use crate::plan::EffectClass;
 use crate::state::record::{Effect, Key, Payload, Record, StopMode};
@@ -163,6 +164,8 @@ pub enum LogEntry {
         restriction: Restriction,
     },
     TokenRevoked(String),
+    /// The record of a `once` key, when its holder was claimed.
+    Once(OnceKey, Box<OnceRecord>),
 }
 
 /// Returns the outcome of each intent. A receipt wins, because it is accepted after a retraction.

@@ -138,6 +138,14 @@ pub struct BlobStore {
     retry_until: Option<CancellationToken>,
 }
 
+impl StoredBlob {
+    /// Describes the blob in which a task stores some bytes.
+    pub(crate) fn of(task: &TaskId, bytes: &[u8]) -> Self {
+        let sha256 = hex::encode(Sha256::digest(bytes));
+        Self { name: name(task, &sha256), bytes: bytes.len() as u64, sha256 }
+    }
+}
+
 impl BlobStore {
     /// Opens a path, `file:///PATH` or `s3://BUCKET/PREFIX` for an installation, and claims it if
     /// it is unused. S3 is configured by the `AWS_*` environment variables.
@@ -207,8 +215,7 @@ impl BlobStore {
     /// Stores bytes for a task. They are durable when this returns.
     #[boxed]
     pub async fn put(&self, task: &TaskId, bytes: Bytes) -> Result<StoredBlob, BlobError> {
-        let sha256 = hex::encode(Sha256::digest(&bytes));
-        let kept = StoredBlob { name: name(task, &sha256), bytes: bytes.len() as u64, sha256 };
+        let kept = StoredBlob::of(task, &bytes);
         self.put_named(&kept.name, bytes).await?;
         Ok(kept)
     }

@@ -7,6 +7,7 @@
 mod detection;
 mod log;
 mod lost_work;
+mod once;
 mod segments;
 mod state;
 

@@ -15,6 +15,7 @@ mod handlers;
 mod journal;
 pub mod lost_writes;
 mod mail;
+pub mod once;
 mod oracle;
 mod plans;
 mod sessions;

@@ -237,6 +237,7 @@ impl From<CommandRejection> for ApiError {
             }
             CommandRejection::NotClaimable { .. }
             | CommandRejection::PermitRequired(_)
+            | CommandRejection::OnceKeyRequired(_)
             | CommandRejection::Throttled(_)
             | CommandRejection::NotStoppable { .. }
             | CommandRejection::StepNotSteerable { .. }

@@ -34,6 +34,7 @@ mod limits;
 mod lineage;
 mod listing;
 mod local_calls;
+mod once;
 mod openapi;
 mod outcomes;
 mod policy;

@@ -73,6 +73,7 @@ mod tests {
             target: Some("bob".to_owned()),
             says: None,
             is_manual: false,
+            key: None,
         };
         let view = show(Change::EffectIntended {
             step: StepId::new("pay").unwrap(),

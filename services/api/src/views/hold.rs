@@ -51,9 +51,9 @@ pub(crate) fn view(
     let suggested =
         hold.suggested().filter(|it| is_possible(base, hold, *it)).map(|it| it.to_string());
     let still = base.gate.is_hold_clock_paused(hold);
-    // The timer of that hold only checks the cancelled call again.
-    let ends_at =
-        base.gate.hold_ends_at(hold, now).filter(|_| hold.reason != HoldReason::CancelledCall);
+    // The timer of these holds only repeats a check.
+    let is_check = matches!(hold.reason, HoldReason::CancelledCall | HoldReason::OnceWait);
+    let ends_at = base.gate.hold_ends_at(hold, now).filter(|_| !is_check);
     let deadline = ends_at.filter(|_| !still).map(Time::rfc3339);
     let message = match (ends_at, &deadline, hold.reason) {
         (Some(at), None, _) => format!("{PAUSED_CLOCK}; {} remaining", span(at.since(now))),

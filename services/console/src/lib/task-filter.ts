@@ -24,6 +24,8 @@ export const ANSWERABLE_REASONS = [
   "cancelled_call",
   "uncertain_effect",
   "effect_changed",
+  "once_wait",
+  "once_conflict",
   "replay_mismatch",
   "undo_failed",
   "lease",

@@ -57,6 +57,7 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         | CommandRejection::MailboxFull(_) => ProblemKind::QueueFull,
         CommandRejection::NotClaimable { .. }
         | CommandRejection::PermitRequired(_)
+        | CommandRejection::OnceKeyRequired(_)
         | CommandRejection::Throttled(_)
         | CommandRejection::NotStoppable { .. }
         | CommandRejection::StepNotSteerable { .. }

@@ -408,7 +408,10 @@ fn apply_command(
         command_for(view, &FollowUp::Release(step.clone()), context.now, context.evaluator)?;
     apply_decision(view, &release, &Principal::system(), context, events)?;
     match view.step(step)?.status {
-        StepStatus::Ready { .. } => apply_decision(view, command, actor, context, events),
+        // A rejection would also discard the policy, from which the engine must read the key.
+        StepStatus::Ready { .. } if view.definition(step)?.plan.once().is_none() => {
+            apply_decision(view, command, actor, context, events)
+        }
         _ => Ok(()),
     }
 }

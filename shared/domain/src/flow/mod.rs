@@ -4,6 +4,7 @@
 //! Each has its own record, and a protocol that tolerates a crash between the two commits.
 
 mod limit;
+pub mod once;
 mod rate;
 mod singleton;
 mod task_permit;
@@ -182,6 +183,9 @@ pub struct Permit {
     pub turn: u32,
     /// The limits that it has passed.
     pub limits: Vec<LimitId>,
+    /// Set if it has acquired its step's `once` key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub once: Option<Box<once::OncePermit>>,
 }
 
 impl Permit {

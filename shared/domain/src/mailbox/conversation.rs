@@ -214,11 +214,9 @@ impl Conversation {
     }
 
     /// Assigns a task to the next message.
-    pub fn begin_turn(&mut self, mailbox: &TaskId, message: &mut Message) {
+    pub fn begin_turn(&mut self, task: TaskId, message: &mut Message) {
         let number = self.cursor + 1;
-        let name = format!("{number}/{}/{}", self.rewinds, message.sent_at.0);
-        let (task, previous) =
-            (TaskId::child(mailbox, [name.as_str()]), self.turn.take().map(|it| it.task));
+        let previous = self.turn.take().map(|it| it.task);
         (message.status, message.settled_at) = (MessageStatus::Delivered, None);
         (message.task, message.has_started) = (Some(task.clone()), true);
         message.state_from = self.state.current.map_or(self.state.next, |it| it.first);

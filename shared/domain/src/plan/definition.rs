@@ -41,12 +41,13 @@ impl HandlerDefinition {
     #[must_use]
     pub fn in_app(mut self, app: &AppName, options: &Map<String, Value>) -> Self {
         self.plan.steps[0].scope_default_limits(app, |option| options.get(option));
+        self.plan.steps[0].scope_once(Some(app));
         self.plan.flow.app = Some(app.clone());
         self
     }
 
     /// Returns the app that its keys are scoped to.
-    pub(super) fn key_app(&self) -> Option<&AppName> {
+    pub fn key_app(&self) -> Option<&AppName> {
         self.plan.flow.app.as_ref()
     }
 
@@ -100,12 +101,14 @@ impl HandlerDefinition {
         !self.plan.approvers.is_empty()
     }
 
-    /// Raises a step's approval and effect class to those of the definition.
+    /// Raises a step's approval, effect class and `once` to those of the definition.
     pub(crate) fn raise_guards(&self, step: &mut StepPlan) {
         let own = self.step();
+        let once = own.once().or(step.once()).cloned();
         if own.effect_class() > step.effect_class() {
             step.effect.clone_from(&own.effect);
         }
+        step.set_once(once.as_ref());
         match (&mut step.approval, self.approval()) {
             (Some(approval), Some(floor)) => approval.raise_to(&floor),
             (Some(_), None) => {}

@@ -35,7 +35,7 @@ impl EffectLabels {
 impl EffectPlan {
     /// Creates an effect without labels or a check.
     pub fn new(class: EffectClass) -> Self {
-        Self { class, target: None, says: None, check: None, templated: false }
+        Self { class, target: None, says: None, check: None, templated: false, once: None }
     }
 
     /// Returns `says` and `target` as an object, if either must be evaluated.

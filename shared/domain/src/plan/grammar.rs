@@ -202,16 +202,13 @@ pub(super) const TIMEOUT: ObjectSpec = ObjectSpec {
 };
 
 /// A step's `retry`.
-pub(super) const RETRY: ObjectSpec =
-    ObjectSpec { what: "a retry policy", fields: &retry(form::attempts), required: &[] };
-
-/// The fields of `retry`. The schema of `max_attempts` differs between steps and undos.
-const fn retry(attempts: fn() -> Value) -> [FieldSpec; 5] {
-    [
+pub(super) const RETRY: ObjectSpec = ObjectSpec {
+    what: "a retry policy",
+    fields: &[
         field(
             "max_attempts",
             "The maximum number of attempts, including the first. Defaults to 3.",
-            attempts,
+            form::attempts,
         ),
         field("backoff", "The delay before the first retry. Defaults to `1s`.", form::span),
         field(
@@ -229,8 +226,9 @@ const fn retry(attempts: fn() -> Value) -> [FieldSpec; 5] {
             "Retries stop this long after the step first became ready.",
             form::span,
         ),
-    ]
-}
+    ],
+    required: &[],
+};
 
 /// A plan's `deadline`.
 pub(super) const DEADLINE: ObjectSpec = ObjectSpec {
@@ -355,12 +353,23 @@ pub(super) const UNDO: ObjectSpec = ObjectSpec {
             "The undo's timeouts. A cancellation allows 10 minutes for all undos.",
             form::timeout,
         ),
-        field("retry", "The undo's retry policy, with at most 3 attempts.", form::retry_undo),
+        field("retry", "The undo's retry policy.", form::retry),
         field("effect", "The undo's own side effect.", form::effect),
     ],
     required: &["uses", "with"],
 };
 
-/// An undo's `retry`.
-pub(super) const RETRY_UNDO: ObjectSpec =
-    ObjectSpec { what: RETRY.what, fields: &retry(form::attempts_undo), required: &[] };
+/// A step's `once`.
+pub(super) const ONCE: ObjectSpec = ObjectSpec {
+    what: "a `once`",
+    fields: &[
+        field(
+            "key",
+            "The business key. Templates can read the step's input as `args`. It is scoped to the \
+             app and the tenant.",
+            form::key,
+        ),
+        field("for", "How long a sent effect keeps its key. Defaults to for ever.", form::span),
+    ],
+    required: &["key"],
+};

@@ -16,6 +16,7 @@ pub mod flow;
 mod grammar;
 pub mod graph;
 mod lease;
+mod once;
 mod overrides;
 pub mod read;
 mod rules;
@@ -55,6 +56,7 @@ pub use children::nested_plans;
 pub use children::nested_steps;
 pub use conversation::{BusyPolicy, ConversationOptions};
 pub use effect::{EFFECT_LABELS_FIELD, EffectLabels};
+pub use once::OncePlan;
 
 /// The input of a function whose step has none of its own.
 pub const TASK_INPUT: &str = "${{ input }}";
@@ -355,6 +357,9 @@ pub struct EffectPlan {
     /// Whether `target` and `says` must be evaluated. Otherwise they are literal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub templated: bool,
+    /// The step's `once`. It is stored here, so that it is part of the step's policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub once: Option<Box<OncePlan>>,
 }
 
 /// A check that determines whether a side effect happened.
@@ -384,9 +389,6 @@ pub struct UndoPlan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<EffectPlan>,
 }
-
-/// The maximum number of attempts that a cancellation allows each undo.
-pub const UNDO_ATTEMPTS_MAX: u32 = 3;
 
 /// The type of a step. Only `Handler` occupies a worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ pub(super) use self::flow::{
 use super::approval_request::{EVIDENCE_MAX, QUORUM_MAX};
 use super::grammar::{
     APPROVAL, APPROVAL_STEP, CHECK, CONSEQUENCES, COST, DEADLINE, EFFECT, ESCALATION,
-    EXTENSION_PREFIX, INPUT_STEP, LEASE, LIMIT, ObjectSpec, PLAN, QUORUM, REDO, RETRY, RETRY_UNDO,
+    EXTENSION_PREFIX, INPUT_STEP, LEASE, LIMIT, ONCE, ObjectSpec, PLAN, QUORUM, REDO, RETRY,
     SIGNAL_STEP, STEP, StepKind, TASK, TIMEOUT, TIMER, UNDO, args_of_wait,
 };
 use super::read::{
@@ -475,10 +475,6 @@ pub(super) fn handler() -> Value {
     schema
 }
 
-pub(super) fn retry_undo() -> Value {
-    or_shorthand(object(&RETRY_UNDO), attempts_undo())
-}
-
-pub(super) fn attempts_undo() -> Value {
-    json!({ "type": "integer", "minimum": 1, "maximum": super::UNDO_ATTEMPTS_MAX })
+pub(super) fn once() -> Value {
+    json!({ "anyOf": [key(), object(&ONCE)] })
 }

@@ -8,14 +8,13 @@ use super::definition::{Definitions, HandlerDefinition};
 use super::faults::{FaultCollector, found, join};
 use super::fields::ObjectFields;
 use super::grammar::{
-    APPROVAL, APPROVAL_STEP, CHECK, EFFECT, INPUT_STEP, ObjectSpec, REDO, RETRY, RETRY_UNDO,
-    SIGNAL_STEP, STEP, StepKind, TIMEOUT, UNDO,
+    APPROVAL, APPROVAL_STEP, CHECK, EFFECT, INPUT_STEP, ObjectSpec, REDO, RETRY, SIGNAL_STEP, STEP,
+    StepKind, TIMEOUT, UNDO,
 };
 use super::values;
 use super::{
     ApprovalRequestPlan, CheckPlan, EffectClass, EffectPlan, FREE_HANDLERS, OnFailure, Retry,
-    StepPlan, TASK_INPUT, Timeouts, UNDO_ATTEMPTS_MAX, UndoPlan, Uses, approval_request, args,
-    children, lease, timer,
+    StepPlan, TASK_INPUT, Timeouts, UndoPlan, Uses, approval_request, args, children, lease, timer,
 };
 use crate::ids::{HandlerName, Queue, StepId, check_name};
 
@@ -166,7 +165,7 @@ pub(super) fn read_options(
     let mut step = StepPlan {
         condition: fields.read("if", faults, values::expression),
         timeout: timeouts(fields, faults),
-        retry: retry(fields, &RETRY, ATTEMPTS_MAX, faults),
+        retry: retry(fields, faults),
         artifact: fields.read("artifact", faults, values::artifact),
         checkpoint: fields.read("checkpoint", faults, plain_name),
         on_failure: on_failure(fields, faults),
@@ -187,6 +186,9 @@ pub(super) fn read_options(
     if let Some(definition) = definition {
         definition.apply_to_step(&mut step, fields, is_call, faults);
     }
+    super::once::read(fields, &mut step, is_call, faults);
+    super::once::restrict(fields, &step, faults);
+    step.scope_once(definition.and_then(HandlerDefinition::key_app));
     step.imply_effect();
     check_function(fields, &mut step, faults);
     if step.function {
@@ -414,19 +416,14 @@ fn timeouts(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Timeouts {
 
 /// Parses a retry policy. If only one of `backoff` and `max_backoff` is set, the other's default is
 /// adjusted to fit, so that `backoff: 5m` alone is valid.
-fn retry(
-    step: &ObjectFields<'_>,
-    shape: &ObjectSpec,
-    most: u32,
-    faults: &mut FaultCollector,
-) -> Retry {
+fn retry(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Retry {
     let usual = Retry::default();
     let Some(value) = step.value("retry") else {
         return usual;
     };
     let at = step.field_pointer("retry");
-    let fields = ObjectFields::open_or_shorthand(value, at, shape, "max_attempts", faults);
-    let attempts = |value: &Value| values::integer(value, 1..=most);
+    let fields = ObjectFields::open_or_shorthand(value, at, &RETRY, "max_attempts", faults);
+    let attempts = |value: &Value| values::integer(value, 1..=ATTEMPTS_MAX);
     let max_attempts = fields.read("max_attempts", faults, attempts);
     let factor = fields.read("factor", faults, values::factor);
     let backoff = fields.read("backoff", faults, values::span);
@@ -471,7 +468,7 @@ fn effect(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<Effect
         faults.push(fields.field_pointer("check"), message);
     }
     let templated = target.iter().chain(&says).any(|text| text.contains("${{"));
-    class.map(|class| EffectPlan { class, target, says, check, templated })
+    class.map(|class| EffectPlan { class, target, says, check, templated, once: None })
 }
 
 fn check(effect: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<CheckPlan> {
@@ -513,7 +510,7 @@ fn undo(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<UndoPlan
         queue: fields.read("queue", faults, |value| values::name(value, Queue::new)),
         with: input(&fields, faults),
         timeout: timeouts(&fields, faults),
-        retry: retry(&fields, &RETRY_UNDO, UNDO_ATTEMPTS_MAX, faults),
+        retry: retry(&fields, faults),
         effect: effect(&fields, faults),
     };
     handler.map(|_| plan)

@@ -91,11 +91,13 @@ fn is_failure(hold: &Hold) -> bool {
         | HoldReason::Verification
         | HoldReason::UncertainEffect
         | HoldReason::EffectChanged
+        | HoldReason::OnceConflict
         | HoldReason::ReplayMismatch
         | HoldReason::UndoFailed => true,
         HoldReason::Timer
         | HoldReason::LeaseData
         | HoldReason::StaleData
+        | HoldReason::OnceWait
         | HoldReason::Store
         | HoldReason::CancelledCall
         | HoldReason::Task

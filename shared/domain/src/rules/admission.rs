@@ -12,7 +12,7 @@ use super::functions::offers;
 use super::leases::{self, StartPermit};
 use super::steps::signal;
 use super::steps::transitions::Resolution;
-use super::{flow, policy, sources};
+use super::{flow, once, policy, sources};
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
 use crate::flow::Permit;
@@ -396,10 +396,11 @@ fn budget(it: &mut Candidate<'_>) -> Verdict {
     Ok(None)
 }
 
-/// A step with rate or concurrency limits needs a permit.
+/// A step with rate or concurrency limits, or with `once`, needs a permit.
 fn limits(it: &mut Candidate<'_>) -> Verdict {
     if let Stage::Claim { permit, .. } = it.stage {
         flow::require_permit(it.view, it.definition, it.state, permit)?;
+        once::require_permit(it.view, it.definition, permit)?;
     }
     Ok(None)
 }

@@ -4,8 +4,10 @@
 //! that turn, so a permit that they revoke can never be used, however late its claim arrives.
 
 use super::attempts::end_attempt;
+use super::once::{self, OnceOutcome};
 use super::stop;
 use crate::error::{CommandRejection, DecideError};
+use crate::flow::once::OnceTicket;
 use crate::flow::{LimitId, LimitKind, Permit, PermitRequest, Slot, TaskPermit, Ticket};
 use crate::ids::{Principal, StepId, TaskId};
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
@@ -16,7 +18,7 @@ use crate::state::record::{Definition, Key, StepState, StepStatus, StopMode};
 use crate::state::view::View;
 
 /// A command of flow control. All are idempotent.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum FlowCommand {
     /// Takes a step out of its queue, because a limit has queued it.
     Throttle(Ticket, LimitId),
@@ -28,14 +30,16 @@ pub enum FlowCommand {
     Start,
     /// Cancels a task that has not released its first steps, in favour of this one.
     Withdraw(TaskId),
+    /// Settles or holds a step that cannot acquire its `once` key.
+    Once(OnceTicket, OnceOutcome),
 }
 
-/// Returns true for a limited step that is ready, and neither claimed nor throttled.
+/// Returns true for a step with limits or `once` that is ready, and neither claimed nor throttled.
 pub fn needs_permit(view: &View, step: &StepId) -> bool {
     let is_ready = |state: &StepState| {
         matches!(state.status, StepStatus::Ready { .. }) && state.throttled_by().is_none()
     };
-    view.definition(step).is_ok_and(|definition| !definition.plan.limits.is_empty())
+    view.definition(step).is_ok_and(|it| !it.plan.limits.is_empty() || it.plan.once().is_some())
         && view.step(step).is_ok_and(|state| is_ready(&state))
         && view.claim(step).is_ok_and(|claim| claim.is_none())
 }
@@ -151,6 +155,7 @@ pub(super) fn decide(
         FlowCommand::Withdraw(other) if start_at.is_some() => {
             stop::decide(view, Some(format!("superseded by task {other}")), StopMode::Halt)
         }
+        FlowCommand::Once(ticket, outcome) => once::decide(view, ticket, outcome, given),
         FlowCommand::Throttle(..)
         | FlowCommand::Unthrottle(_)
         | FlowCommand::FailLimits(..)

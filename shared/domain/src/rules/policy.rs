@@ -87,6 +87,7 @@ fn may_add_to(step: &StepPlan, own: &StepPlan) -> bool {
     own.approval.is_some()
         || step.approval.is_some()
         || own.effect_class() > step.effect_class()
+        || own.once().is_some_and(|once| step.once() != Some(once))
         || (own.undo.is_some() && step.undo.is_none())
 }
 
@@ -179,6 +180,9 @@ pub(super) fn at_repeated_call(
     }
     let mut next = stored.clone();
     next.set_policy(policy);
+    if next.plan.once().is_none() {
+        next.plan.set_once(stored.plan.once());
+    }
     replace(view, stored, &state, &next)
 }
 

@@ -17,6 +17,7 @@ mod inherited;
 mod lease;
 mod lifecycle;
 mod lineage;
+mod once;
 mod owner;
 mod policy;
 mod published;

@@ -90,7 +90,7 @@ macro_rules! hold_reasons {
         impl HoldReason {
             /// Returns true if an operator can resolve the hold by supplying the step's output.
             pub(crate) fn accepts_manual_output(self) -> bool {
-                matches!(self, Self::Taken | Self::Failures | Self::WorkerDied)
+                matches!(self, Self::Taken | Self::Failures | Self::WorkerDied | Self::OnceConflict)
             }
 
             pub const ALL: &[Self] = &[$(Self::$reason),*];
@@ -268,6 +268,33 @@ hold_reasons! {
         answers: &[Answer::Stop],
         suggests_first: false,
         effects: &[],
+    },
+    /// A step waits for the outcome of another step that has its `once` key.
+    OnceWait => HoldFacts {
+        word: "once_wait",
+        class: HoldClass::Waiting,
+        ended_by: Some("the outcome of the other step"),
+        answers: &[Answer::Stop],
+        suggests_first: false,
+        effects: &[],
+    },
+    /// An effect has a step's `once` key, but no receipt for its request.
+    OnceConflict => HoldFacts {
+        word: "once_conflict",
+        answers: &[
+            Answer::Keep,
+            Answer::Respond,
+            Answer::SendAlso,
+            Answer::Retry,
+            Answer::Skip,
+            Answer::Stop,
+        ],
+        suggests_first: false,
+        effects: &[
+            (Answer::SendAlso, "`{}` sends its request too, despite its `once` key"),
+            (Answer::Retry, "checks the `once` key of `{}` again"),
+        ],
+        ..BLOCKED_STEP
     },
     /// A stop could not undo a confirmed effect.
     UndoFailed => HoldFacts {

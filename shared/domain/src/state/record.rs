@@ -63,7 +63,7 @@ pub use effect::SentRequest;
 pub use effect::effect_key;
 pub(crate) use effect::sender_of;
 pub use effect::{HANDLER_EFFECT, MAIN_EFFECT};
-pub use flow::StepFlow;
+pub use flow::{OnceAnswer, StepFlow};
 pub use function::{
     Call, CallKind, Delta, FunctionState, Incompatibility, JOURNAL_CHUNK, Rejection, RepeatedCalls,
     Runtime,

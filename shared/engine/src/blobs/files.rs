@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
+use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::ObjectStoreExt;
 use object_store::path::Path as BlobPath;
@@ -29,17 +30,32 @@ impl BlobStore {
         }
     }
 
-    /// Durably extends a file that has the content `before`. Only a directory can append.
+    /// Returns true for a directory. An object in a bucket can only be replaced.
+    pub(crate) fn can_append(&self) -> bool {
+        self.root.is_some()
+    }
+
+    /// Stores a file unless it is complete already. Buckets limit how often one key is written.
+    pub(crate) async fn put_once(&self, name: &str, bytes: Bytes) -> Result<(), BlobError> {
+        let stored = self.store.head(&BlobPath::from(name)).await;
+        match stored.is_ok_and(|it| it.size >= bytes.len() as u64) {
+            true => Ok(self.sync(name).await?),
+            false => self.put_named(name, bytes).await,
+        }
+    }
+
+    /// Durably extends a file in a directory, or creates one if `is_new`.
     pub(crate) async fn append(
         &self,
         name: &str,
-        before: &[u8],
-        added: &[u8],
+        added: Vec<u8>,
+        is_new: bool,
     ) -> Result<(), BlobError> {
         let Some(root) = self.root.clone() else {
-            return self.put_named(name, [before, added].concat().into()).await;
+            debug_assert!(is_new, "an object is written once");
+            return self.put_named(name, added.into()).await;
         };
-        let (name, added, is_new) = (name.to_owned(), added.to_vec(), before.is_empty());
+        let name = name.to_owned();
         let append = move || {
             let path = root.join(&name);
             root.metadata()?; // a volume that is gone must not be recreated

@@ -59,6 +59,7 @@ impl TaskRemover<'_> {
         version: CommitId,
         timers: Vec<IndexChange>,
     ) -> Result<bool, EngineError> {
+        let once_keys = self.engine.detach_once_keys(task).await?;
         let indexed: &[Key] = match header.is_child {
             true => &[Key::Owner, Key::Notice],
             false => &[Key::Meta, Key::Listing, Key::Owner],
@@ -74,7 +75,11 @@ impl TaskRemover<'_> {
             .guard(Key::Header.field(), Some(version))
             .remove(Key::Header.field())
             .change_indexes(stale.into_iter().map(IndexChange::remove).chain(timers));
-        self.engine.commit_raw(commit).await
+        let is_removed = self.engine.commit_raw(commit).await?;
+        if is_removed {
+            self.engine.unindex_once_keys(task, &once_keys).await?;
+        }
+        Ok(is_removed)
     }
 
     /// Deletes the descendants of a task that was deleted at `deleted_at`, deepest first.

@@ -5,6 +5,7 @@ pub mod effects;
 pub mod functions;
 mod intents;
 mod log;
+mod once;
 mod outcome;
 mod undos;
 
@@ -239,7 +240,7 @@ impl ClaimService {
 
     /// Stores a claim, and returns the step's records.
     async fn store_claim(&self, claim_request: &StepClaimRequest) -> Result<View, EngineError> {
-        match self.claim_with(claim_request, None).await {
+        match self.claim_keyed(claim_request, None).await {
             Err(EngineError::Refused(CommandRejection::PermitRequired(request))) => {
                 Box::pin(self.claim_limited(claim_request, *request)).await
             }
@@ -257,7 +258,7 @@ impl ClaimService {
         let ticket = request.ticket.clone();
         let permit = self.engine.acquire_permit(request).await?;
         let slot = permit.limit(LimitKind::Concurrency).cloned();
-        let claimed = self.claim_with(claim_request, Some(Box::new(permit))).await;
+        let claimed = self.claim_keyed(claim_request, Some(Box::new(permit))).await;
         if let (Err(EngineError::Refused(_)), Some(limit)) = (&claimed, slot) {
             self.engine.revoke_permit(&limit, &ticket).await?;
         }

@@ -78,7 +78,8 @@ impl Draft<'_> {
         if let (Some(replaced), None) = (&message.task, &message.stop) {
             message.stop = self.engine.query(replaced, personal_stop).await?;
         }
-        self.conversation().begin_turn(&id, &mut message);
+        let task = self.engine.unused_id(message.turn_id(&id)).await?;
+        self.conversation().begin_turn(task, &mut message);
         *self.message(number).await? = message;
         self.note_interruption(number).await
     }

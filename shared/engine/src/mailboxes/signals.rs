@@ -138,16 +138,16 @@ impl Draft<'_> {
         known: Receiver,
     ) -> Result<Receiver, DraftError> {
         let engine = self.engine;
-        let Some(submission) = self.whole_message(number).await?.submission() else {
-            return Ok(Receiver::Any);
-        };
+        let message = self.whole_message(number).await?;
+        let Some(submission) = message.submission() else { return Ok(Receiver::Any) };
         let key = submission.idempotency_key.clone();
         let task = match known {
             Receiver::Starting(task) => task,
             _ if let Some(holder) = engine.key_holder(&submission).await? => {
                 return Ok(Receiver::Joined(holder));
             }
-            _ => engine.new_task(&submission.key_owner(), key.as_deref()),
+            _ if let Some(key) = &key => TaskId::keyed(&submission.key_owner(), key),
+            _ => engine.unused_id(message.receiver_id(&self.id, &submission.key_owner())).await?,
         };
         if key.is_none() || engine.read_header(&task).await?.is_none() {
             // Without this, a stalled process could start a task for a signal that is long
@@ -165,8 +165,9 @@ impl Draft<'_> {
         }
         // Another sender may have taken the key in the meantime.
         let holder = engine.start_task(&task).await?;
-        let is_withdrawn =
-            engine.query(&task, standfast_domain::rules::flow::is_withdrawn).await == Ok(true);
+        let is_withdrawn = engine.query(&task, standfast_domain::rules::flow::is_withdrawn).await
+            == Ok(true)
+            && engine.lost_cancellation(&task).await?.is_none();
         self.message(number).await?.has_started &= !is_withdrawn;
         Ok(match holder {
             Some(holder) => Receiver::Joined(holder),

@@ -1,6 +1,5 @@
 //! Checks whether the store has lost confirmed writes.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use futures::future::try_join_all;
 use standfast_domain::commit::Scope;
 use standfast_domain::time::Time;
 
-use super::segments::{Home, POSITION, SegmentId, list_open};
+use super::segments::{Counters, Home, POSITION, SegmentId, list_open};
 use super::{FIELD, Recovery, RecoveryStage};
 use crate::ports::{LoadRequest, StoreError, Timeline};
 use crate::runtime::versioned;
@@ -152,17 +151,19 @@ async fn last_lost_write(engine: &Engine) -> Result<Option<Time>, StoreError> {
     if open.is_empty() {
         engine.core.recovery.needs_segment.store(true, Ordering::Relaxed);
     }
-    let each = Vec::from_iter(open.iter().map(|id| lost_in(engine, id)));
+    let each = Vec::from_iter(open.iter().map(|(id, files)| lost_in(engine, id, files)));
     Ok(try_join_all(each).await?.into_iter().flatten().max())
 }
 
-async fn lost_in(engine: &Engine, id: &SegmentId) -> Result<Option<Time>, StoreError> {
-    let (blobs, field, mut logged) =
-        (engine.core.large_records.blobs()?, id.counter_field(), BTreeMap::new());
-    for line in id.read_open(blobs).await?.unwrap_or_default() {
-        logged.extend(line.homes.iter().map(|home| (*home, (line.counter, line.at))));
-    }
-    let load = |home: &Home| LoadRequest { scope: home.scope(), fields: vec![field.clone()] };
+async fn lost_in(
+    engine: &Engine,
+    id: &SegmentId,
+    files: &[String],
+) -> Result<Option<Time>, StoreError> {
+    let (blobs, field) = (engine.core.large_records.blobs()?, id.counter_field());
+    let Some(last) = files.last() else { return Ok(None) };
+    let logged = Counters::read(blobs, last).await?.unwrap_or_default().counters;
+    let load = |home: &u8| LoadRequest { scope: Home(*home).scope(), fields: vec![field.clone()] };
     let stored = engine.store().load(&Vec::from_iter(logged.keys().map(load))).await?.1.concat();
     let mut lost = None;
     for ((counter, at), stored) in logged.into_values().zip(stored) {
@@ -171,5 +172,5 @@ async fn lost_in(engine: &Engine, id: &SegmentId) -> Result<Option<Time>, StoreE
         }
     }
     // Closing a segment removes its counters.
-    Ok(if lost.is_some() && id.read_open(blobs).await?.is_some() { lost } else { None })
+    Ok(if lost.is_some() && Counters::read(blobs, last).await?.is_some() { lost } else { None })
 }

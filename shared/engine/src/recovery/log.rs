@@ -12,14 +12,14 @@ use standfast_domain::state::record::Payload;
 use standfast_domain::state::view::View;
 use standfast_domain::time::{Span, Time};
 
-use super::segments::{Home, Line, POSITION, SEGMENT_AGE_MAX, SegmentId, list_open};
+use super::segments::{Counters, Home, Line, POSITION, SEGMENT_AGE_MAX, SegmentId, list_open};
 use crate::blobs::{BlobError, BlobStore, StoredBlob};
 use crate::installation::tokens::PENDING_REVOCATIONS;
 use crate::ports::{LoadRequest, StoreError};
 use crate::runtime::versioned;
 use crate::{Engine, EngineError};
 
-/// The size at which a new segment starts. On S3, each write replaces the whole segment.
+/// The size at which a new segment starts. It bounds the parts that are joined when it is closed.
 const SEGMENT_BYTES_MAX: usize = 128 * 1024;
 /// How often counters advance while tasks change, but nothing needs logging.
 const TICK_INTERVAL: Span = Span::from_secs(5);
@@ -39,10 +39,13 @@ pub(super) struct Writer {
 
 struct Segment {
     id: SegmentId,
-    content: Vec<u8>,
+    /// The bytes of its lines.
+    bytes: usize,
+    /// The number of writes that were tried. A failed one may still arrive, so none is reused.
+    writes: u32,
     counter: u64,
     /// The logged counters.
-    logged: BTreeMap<Home, u64>,
+    logged: Counters,
 }
 
 impl Writer {
@@ -91,14 +94,15 @@ impl Writer {
         now: Time,
     ) -> Result<bool, EngineError> {
         let is_full = |it: &mut Segment| {
-            it.content.len() >= SEGMENT_BYTES_MAX || now.since(it.id.started_at) >= SEGMENT_AGE_MAX
+            it.bytes >= SEGMENT_BYTES_MAX || now.since(it.id.started_at) >= SEGMENT_AGE_MAX
         };
         self.previous = self.segment.take_if(is_full).map(|it| it.id).or(self.previous.take());
         let segment = self.segment.get_or_insert_with(|| Segment {
             id: SegmentId { started_at: now, writer: hex::encode(&engine.random()[..8]) },
-            content: Vec::new(),
+            bytes: 0,
+            writes: 0,
             counter: 0,
-            logged: BTreeMap::new(),
+            logged: Counters::default(),
         });
         let (is_new, blobs) = (segment.logged.is_empty(), engine.core.large_records.blobs()?);
         let mut homes = Home::all(engine);
@@ -129,11 +133,27 @@ impl Writer {
     }
 
     async fn close_others(&mut self, engine: &Engine, now: Time) -> Result<(), StoreError> {
-        for id in list_open(engine.core.large_records.blobs()?).await? {
-            if Some(&id) == self.previous.as_ref() || now.since(id.started_at) > ABANDONED_AGE {
-                engine.close_segment(&id).await?;
-            }
+        let blobs = engine.core.large_records.blobs()?;
+        let mut due = list_open(blobs).await?;
+        due.retain(|id, _| {
+            Some(id) == self.previous.as_ref() || now.since(id.started_at) > ABANDONED_AGE
+        });
+        if due.is_empty() {
+            return Ok(());
         }
+        let engine = engine.clone();
+        let close = async move {
+            for (id, files) in due {
+                engine.close_segment(&id, &files).await?;
+            }
+            Ok::<_, StoreError>(())
+        };
+        if blobs.can_append() {
+            return close.await;
+        }
+        // Effects must not wait while hundreds of parts are joined. After a failure, the segment is
+        // closed once it is abandoned.
+        tokio::spawn(close);
         Ok(())
     }
 }
@@ -156,7 +176,7 @@ impl Segment {
             let [counter, position] = [stored[0].as_ref(), stored[1].as_ref()];
             let value =
                 counter.map(|it| versioned::decode::<u64>(&field, &it.bytes)).transpose()?;
-            if value < self.logged.get(home).copied() {
+            if value < self.logged.get(*home) {
                 return Ok(false);
             }
             let mut commit =
@@ -184,11 +204,21 @@ impl Segment {
     }
 
     async fn append(&mut self, blobs: &BlobStore, line: &Line) -> Result<(), BlobError> {
-        // It starts with a line break, in case an earlier write was cut off.
-        let added = [b"\n", &serde_json::to_vec(line).expect("plain data")[..]].concat();
-        blobs.unless_unavailable(blobs.append(&self.id.open_name(), &self.content, &added)).await?;
-        self.content.extend(added);
-        self.logged.extend(line.homes.iter().map(|home| (*home, line.counter)));
+        let (json, mut logged) =
+            (serde_json::to_vec(line).expect("plain data"), self.logged.clone());
+        logged.add(line);
+        self.writes += 1;
+        // Each line follows a line break, in case an earlier write was cut off.
+        let (name, head, is_new) = match blobs.can_append() {
+            true => (self.id.open_name(), Vec::new(), self.bytes == 0),
+            false => {
+                let counters = serde_json::to_vec(&logged).expect("plain data");
+                (self.id.part_name(self.writes), counters, true)
+            }
+        };
+        let added = [&head[..], b"\n", &json].concat();
+        blobs.unless_unavailable(blobs.append(&name, added, is_new)).await?;
+        (self.bytes, self.logged) = (self.bytes + json.len(), logged);
         Ok(())
     }
 }
@@ -199,18 +229,25 @@ fn unverified() -> EngineError {
 
 /// Moves receipts to blobs of their tasks, so that a purge deletes them.
 async fn store_receipts(blobs: &BlobStore, entries: &mut [LogEntry]) -> Result<(), BlobError> {
-    let uploads = entries.iter_mut().map(|entry| async move {
+    let (mut uploads, mut moved) = (BTreeMap::new(), Vec::new());
+    for entry in entries {
         if let LogEntry::Outcome(id, Some(receipt)) = entry
             && let Payload::Inline(value) = receipt
             && !value.is_null()
         {
-            let upload = blobs.put(&id.task, value.to_string().into());
-            let StoredBlob { name, bytes, sha256 } = blobs.unless_unavailable(upload).await?;
-            *receipt = Payload::Blob { name, bytes, sha256 };
+            let json = value.to_string();
+            let StoredBlob { name, bytes, sha256 } = StoredBlob::of(&id.task, json.as_bytes());
+            uploads.insert(name.clone(), json);
+            moved.push((receipt, Payload::Blob { name, bytes, sha256 }));
         }
-        Ok(())
-    });
-    join_all(Vec::from_iter(uploads)).await.into_iter().collect()
+    }
+    let upload = |(name, json): (String, String)| async move {
+        blobs.unless_unavailable(blobs.put_once(&name, json.into())).await
+    };
+    let results = join_all(Vec::from_iter(uploads.into_iter().map(upload))).await;
+    results.into_iter().collect::<Result<(), _>>()?;
+    moved.into_iter().for_each(|(receipt, blob)| *receipt = blob);
+    Ok(())
 }
 
 impl Engine {

@@ -119,6 +119,7 @@ impl Engine {
             LogEntry::Restricted { task, by, restriction } => {
                 self.restrict_again(task, by, restriction, at).await
             }
+            LogEntry::Once(key, record) => self.restore_once(key, record).await,
             LogEntry::Outcome(id, _) => self.settle_again(id, outcomes[id]).await,
             LogEntry::Intent(effect) if recovery.dismissed.contains(&effect.id.key) => Ok(()),
             LogEntry::Intent(effect) => {
@@ -147,7 +148,10 @@ impl Engine {
         let command = Command::reapplying(what.clone(), reason.clone());
         match self.execute_with_chained_claim(&latest, command, by.clone(), Vec::new(), None).await
         {
-            Err(error) if error.is_not_found() && matches!(what, Restriction::Stop(_)) => {
+            Err(error)
+                if error.is_not_found()
+                    && matches!(what, Restriction::Stop(_) | Restriction::StopTurn) =>
+            {
                 let entry = IndexChange::add((
                     LOST_CANCELLATIONS,
                     [task.as_str(), &reason].join(SEPARATOR),
@@ -207,7 +211,10 @@ impl Engine {
     }
 
     /// Returns `None` if the receipt was deleted with its task.
-    async fn read_receipt(&self, logged: Option<&Payload>) -> Result<Option<Payload>, StoreError> {
+    pub(crate) async fn read_receipt(
+        &self,
+        logged: Option<&Payload>,
+    ) -> Result<Option<Payload>, StoreError> {
         let Some(Payload::Blob { name, .. }) = logged else { return Ok(logged.cloned()) };
         match self.core.large_records.blobs()?.get(name).await {
             Ok(json) if json.len() > OUTPUT_INLINE_BYTES_MAX => Ok(logged.cloned()),
@@ -230,8 +237,8 @@ impl Engine {
     #[boxed]
     pub(crate) async fn keep_cancelled(&self, task: &TaskId) -> Result<(), EngineError> {
         let reason @ Some(_) = self.lost_cancellation(task).await? else { return Ok(()) };
-        // A rewind reverses a cancellation, and another message can have the ID of a lost turn.
-        if self.read_header(task).await?.is_none_or(|it| it.round > 1 || it.turn().is_some()) {
+        // A rewind reverses a cancellation.
+        if self.read_header(task).await?.is_none_or(|it| it.round > 1) {
             return Ok(());
         }
         let stop = Command::Stop { reason, mode: StopMode::Halt };
@@ -242,7 +249,7 @@ impl Engine {
     }
 
     /// Returns the members of an index without their task, for one task or for all.
-    async fn read_index(
+    pub(crate) async fn read_index(
         &self,
         index: &str,
         task: Option<&TaskId>,

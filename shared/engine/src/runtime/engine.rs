@@ -5,6 +5,7 @@ mod follow_ups;
 mod held_tasks;
 mod limits;
 mod observers;
+pub(crate) mod once;
 mod queue_settings;
 mod queues;
 mod records;
@@ -247,6 +248,15 @@ impl Engine {
         }
     }
 
+    /// Returns the ID that follows from a task's cause, or the first alternative that no stored task
+    /// has. A mailbox may forget a message ID before the task that it started is deleted.
+    pub(crate) async fn unused_id(&self, mut id: TaskId) -> Result<TaskId, EngineError> {
+        while self.read_header(&id).await?.is_some() {
+            id = id.alternative();
+        }
+        Ok(id)
+    }
+
     /// Rejects a submission that the installation cannot accept now, and declares its queues.
     pub(crate) async fn prepare(&self, submission: &Submission) -> Result<(), EngineError> {
         if !submission.outgoing.is_empty() {
@@ -264,9 +274,7 @@ impl Engine {
         actor: Principal,
         wants: Vec<Key>,
     ) -> Result<ExecutionResult, EngineError> {
-        // Another message can have the number, and so the ID, of a lost turn.
-        let is_turn = submission.plan.flow.conversation.is_some();
-        let may_be_lost = || !is_turn && self.core.recovery.may_have_lost_work(self.store());
+        let may_be_lost = || self.core.recovery.may_have_lost_work(self.store());
         if may_be_lost()
             && let Some(reason) = self.lost_cancellation(task).await?
         {

@@ -24,6 +24,7 @@ use standfast_expressions::{
 pub(crate) use approval_conditions::reads_only_args;
 pub(crate) use batch_evaluator::BatchEvaluator;
 use context::context;
+pub(crate) use once::once_key;
 pub use standfast_expressions::secrets::{secret_names, secret_references};
 
 mod approval_conditions;
@@ -31,6 +32,7 @@ mod batch_evaluator;
 mod call_description;
 mod context;
 mod limits;
+mod once;
 mod reads;
 
 /// The path of an effect check's input within its step.

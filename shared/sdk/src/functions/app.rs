@@ -86,7 +86,9 @@ impl Definition {
     /// Returns the options of a step that the server applies to every use of its handler.
     pub fn step_defaults(&self) -> Map<String, Value> {
         let mut defaults = self.fields.clone();
-        defaults.retain(|name, _| ["queue", "approval", "effect", "undo"].contains(&name.as_str()));
+        defaults.retain(|name, _| {
+            ["queue", "approval", "effect", "once", "undo"].contains(&name.as_str())
+        });
         defaults
     }
 }

@@ -44,6 +44,13 @@ impl StepOptions {
         self.field("effect", json!({ "class": class }))
     }
 
+    /// Sends the effect at most once for a key such as `refund:${{ args.order }}`, across all tasks
+    /// of the tenant. A repeat gets the receipt. The effect is irreversible unless it has a class.
+    pub fn once(mut self, key: &str) -> Self {
+        self.0.entry("effect").or_insert_with(|| json!({ "class": EffectClass::Irreversible }));
+        self.field("once", json!({ "key": key }))
+    }
+
     /// Reserves budget before the step runs, in a meter such as `usd` or `tokens`.
     pub fn cost(self, meter: &str, amount: impl Into<Value>) -> Self {
         let mut estimate = self.0.get("cost").map_or(Value::Null, |cost| cost["estimate"].clone());

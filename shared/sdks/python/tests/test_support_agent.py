@@ -121,7 +121,7 @@ class SupportAgent(unittest.TestCase):
             pid = int(workers.stdout.readline())
             task = self.client.start_function(
                 "support",
-                {"ticket": "Orders 17 and 18 arrived broken"},
+                {"ticket": f"Orders {boundary}17 and {boundary}18 arrived broken"},
                 queue=f"kill-{boundary}",
                 lease={"limits": {"usd": 2}},
                 wait_for_handlers=True,
@@ -142,8 +142,9 @@ class SupportAgent(unittest.TestCase):
             until(f"the recovery of {task}", partial(self.operate, task))
 
         reruns = set(self.steps.read_text().split()[runs_before:])
-        reply = "Refunded $19.99 for order 17. Refunded $19.99 for order 18."
         for boundary, (task, steps) in enumerate(completed.items(), 1):
+            expected = [f"{boundary}17", f"{boundary}18"]
+            reply = " ".join(f"Refunded $19.99 for order {order}." for order in expected)
             with self.subTest(boundary=boundary):
                 self.assertFalse(reruns & {f"{task}/{step}" for step in steps})
                 orders = [receipt["order"] for receipt in self.receipts(task)]
@@ -152,7 +153,7 @@ class SupportAgent(unittest.TestCase):
                     orders.append(self.client.step(task, uncertain)["input"]["order"])
                 else:
                     self.assertEqual(self.client.task(task).result(0), reply)
-                self.assertEqual(sorted(orders), ["17", "18"])
+                self.assertEqual(sorted(orders), expected)
                 self.assertTrue(self.client.verify(task)["ok"])
         self.assertGreater(len(completed), 24)
         self.assertTrue(self.confirmed and self.unsent)

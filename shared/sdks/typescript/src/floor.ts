@@ -45,10 +45,10 @@ export function mergeOptions<A extends object, B extends object>(defined: A, giv
   return merged;
 }
 
-/** Returns the class of a step's effect. An approved step that declares none is irreversible. */
-export function effectOf({ effect, approval }: { effect?: unknown; approval?: unknown }): string {
-  const declared = isTerms(effect) ? Reflect.get(effect, "class") : effect;
-  return declared ?? (approval ? "irreversible" : "none");
+/** Returns the class of a step's effect. With `approval` or `once`, the default is irreversible. */
+export function effectOf(step: { effect?: unknown; approval?: unknown; once?: unknown }): string {
+  const declared = isTerms(step.effect) ? Reflect.get(step.effect, "class") : step.effect;
+  return declared ?? (step.approval || step.once ? "irreversible" : "none");
 }
 
 export function strongestEffect(...steps: Parameters<typeof effectOf>[0][]): string {
@@ -83,6 +83,7 @@ function weakened(old: Options, next: Options): string | undefined {
   const approval = old.approval && weakenedApproval(Object(old.approval), Object(next.approval));
   if (approval) return `approval.${approval}`;
   if (EFFECTS.slice(0, EFFECTS.indexOf(effectOf(old))).includes(effectOf(next))) return "effect";
+  if (old.once && onceOf(old.once) !== onceOf(next.once ?? "")) return "once";
   if (!isWithin(next.approvers, old.approvers, isSamePrincipal)) return "approvers";
   if (old.concurrency != null) {
     const [one, other] = [concurrencyOf(old.concurrency), concurrencyOf(next.concurrency ?? 0)];
@@ -139,6 +140,10 @@ function isWithin(
 
 function isSamePrincipal(one: string, other: string): boolean {
   return one.replace(/^user:/, "") === other.replace(/^user:/, "");
+}
+
+function onceOf(option: NonNullable<Options["once"]>): string {
+  return JSON.stringify(isTerms(option) ? [option.key, option.for] : [option, undefined]);
 }
 
 function concurrencyOf(

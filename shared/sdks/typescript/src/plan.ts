@@ -96,6 +96,12 @@ export interface StepFieldOptions extends StepFlow {
     | "none"
     | Schemas["EffectClass"]
     | { class: Schemas["EffectClass"]; [field: string]: unknown };
+  /**
+   * Sends the effect at most once for a key such as `"refund:${{ args.order }}"`, across all tasks
+   * of the app and tenant. A repeat gets the receipt, and a different request is held. `for` frees
+   * the key after that time. Without an `effect`, the step is then `irreversible`.
+   */
+  once?: string | { key: string; for?: string };
   /** The most that one attempt costs, such as `{ usd: 0.4 }`. It is charged if none is reported. */
   cost?: Cost | { estimate: Cost };
   /** Provides the task's directory as `attempt.workspace`. */
@@ -162,6 +168,7 @@ export const ANNOUNCED = [
   "queue",
   "approval",
   "effect",
+  "once",
   "undo",
   "workspace",
   "sensitive",

@@ -29,6 +29,7 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
                 hold.reason,
                 HoldReason::Timer
                     | HoldReason::Task
+                    | HoldReason::OnceWait
                     | HoldReason::Store
                     | HoldReason::CancelledCall
             )
@@ -133,7 +134,7 @@ fn next_timer(facts: &ExplainContext<'_>) -> Option<(Time, &'static str)> {
             StepStatus::Held { hold } => {
                 let event = match hold.reason {
                     HoldReason::Timer => "timer fires",
-                    HoldReason::CancelledCall => "next check",
+                    HoldReason::CancelledCall | HoldReason::OnceWait => "next check",
                     _ => "hold expires",
                 };
                 let at = gate.hold_ends_at(hold, now).filter(|_| !gate.is_hold_clock_paused(hold));

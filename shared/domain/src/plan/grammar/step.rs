@@ -88,6 +88,14 @@ pub(in crate::plan) const STEP: ObjectSpec = ObjectSpec {
             .announced(AnnouncedBy::Steps, |step, it| step.effect.clone_from(&it.effect))
             .only_in(StepKind::Handler),
         field(
+            "once",
+            "Sends the side effect at most once for a key, across all tasks. A string is shorthand \
+             for `key`. Without an `effect`, the step is `irreversible`.",
+            form::once,
+        )
+        .announced(AnnouncedBy::Steps, |_, _| { /* the definition's key always applies */ })
+        .only_in(StepKind::Handler),
+        field(
             "undo",
             "A compensating action, run for each confirmed side effect when an undo is requested.",
             form::undo,

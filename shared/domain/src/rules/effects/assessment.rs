@@ -170,6 +170,7 @@ pub(super) fn claimed(
         target: labels.target,
         says: labels.says,
         is_manual: false,
+        key: None,
     })
 }
 

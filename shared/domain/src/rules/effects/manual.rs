@@ -142,6 +142,7 @@ impl UnsentEffect {
             target: None,
             says: Some("completed by an operator".to_owned()),
             is_manual: true,
+            key: None,
         });
         let receipt_sha256 = digest(receipt);
         Change::EffectConfirmed { step, name, generation, receipt_sha256, output_round, intent }

@@ -216,6 +216,7 @@ fn intended(
         target: intent.target.clone(),
         says: intent.says.clone(),
         is_manual: false,
+        key: None,
     };
     let change = Change::EffectIntended {
         step: at.step.clone(),

@@ -339,6 +339,7 @@ pub(crate) fn keep(
         target: None,
         says: None,
         is_manual: false,
+        key: None,
     };
     take_key(view, step, &held.name, intent, EarlierCall::of_entry(view, earlier)).map(Some)
 }

@@ -14,6 +14,7 @@ use crate::ids::TaskId;
 use crate::rules::decision::Decision;
 use crate::rules::effects::undo;
 use crate::rules::steps::transitions;
+use crate::rules::successor_id::successor_id;
 use crate::state::event::{Change, LineageChange, TreeChange};
 use crate::state::record::{
     ContinuationStage, Definition, Header, Payload, Phase, StepState, StopMode, TaskOutcome,
@@ -26,10 +27,8 @@ pub(crate) fn request(
     definition: &Definition,
     state: &StepState,
 ) -> Result<Decision, DecideError> {
-    let (step, header) = (definition.plan.id.clone(), view.header()?);
-    // A reused idempotency key gives another task the same ID.
-    let (round, created_at) = (header.round.to_string(), header.created_at.0.to_string());
-    let task = TaskId::child(view.task(), [step.as_str(), "continuation", &round, &created_at]);
+    let step = definition.plan.id.clone();
+    let task = successor_id(view, &step)?;
     let results = json!([{ "task": task, "status": "started" }]);
     let output =
         json!({ "total": 1, "completed": 0, "failed": 0, "cancelled": 0, "results": results });

@@ -11,7 +11,7 @@ use crate::rules::decision::{Decision, DecisionContext, digest};
 use crate::rules::effects::{repeats, retries, superseded, undo};
 use crate::rules::steps::transitions;
 use crate::rules::tasks::verify;
-use crate::rules::{approvals, children, effects, leases, rewind, sources, stop};
+use crate::rules::{approvals, children, effects, leases, once, rewind, sources, stop};
 use crate::state::event::{Change, Collected, EffectsSuperseded, JournalChange, LineageChange};
 use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, truncate};
@@ -102,6 +102,12 @@ fn apply(
         }
         (Some(step), Answer::Keep) if hold.reason == HoldReason::ReplayMismatch => {
             changes.extend(keep_journal(view, step, &hold, given)?);
+        }
+        (Some(step), Answer::Keep | Answer::SendAlso)
+            if hold.reason == HoldReason::OnceConflict =>
+        {
+            once::require_receipt(&hold, answer)?;
+            changes.extend(retry(view, step, given)?); // its next claim applies the answer
         }
         (Some(step), Answer::Keep | Answer::SendAlso) => {
             return resolve_changed_request(view, step, &hold, answer, changes, given);

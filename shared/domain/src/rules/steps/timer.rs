@@ -136,6 +136,10 @@ fn fire_step(
             match (postponed(step, due, &gate, given.now), hold.reason) {
                 (Some(later), _) => Ok(later.into()),
                 (_, HoldReason::CancelledCall) => recheck_cancelled_call(view, step, hold, given),
+                (None, HoldReason::OnceWait) => {
+                    let reason = ReadyReason::NextAttempt;
+                    Ok(transitions::ready(view, definition, &state, given.now, reason)?.into())
+                }
                 (None, HoldReason::Timer) => Ok(Change::TimerFired { step: step.clone() }.into()),
                 (None, _) => ask::expired(view, definition, &state, hold, given),
             }

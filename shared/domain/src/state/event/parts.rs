@@ -36,6 +36,9 @@ pub struct IntentRecord {
     /// True if an operator has completed the step instead of a worker.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_manual: bool,
+    /// The idempotency key of another step's uncertain effect, which this one resends.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "resent_key")]
+    pub key: Option<String>,
 }
 
 /// A run of consecutive child tasks with the same outcome.

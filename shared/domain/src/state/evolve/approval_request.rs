@@ -1,6 +1,6 @@
 //! Applies approval requests, input requests and their resolution.
 
-use super::{functions, lease, owner, settle};
+use super::{functions, lease, once, owner, settle};
 use crate::error::DecideError;
 use crate::state::event::{Change, Event, InputChange, StandingChange};
 use crate::state::hold::{Answer, HoldReason};
@@ -21,6 +21,12 @@ pub(super) fn requested(view: &mut View, event: &Event) -> Result<(), DecideErro
 /// Records an approval, or the rejection of a call. Other answers take effect through their own
 /// events.
 pub(super) fn hold_answered(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    if let Change::HoldAnswered {
+        step: Some(step), reason: HoldReason::OnceConflict, answer, ..
+    } = &event.change
+    {
+        return once::answered(view, step, *answer);
+    }
     if let Change::HoldAnswered { step: Some(step), answer: Answer::Reject, note, .. } =
         &event.change
         && view.definition(step)?.call.is_some()

@@ -263,6 +263,7 @@ pub(super) fn adopt(
         target: None,
         says: Some(format!("reuses the receipt of {}", earlier.key)),
         is_manual: earlier.is_manual,
+        key: None,
     };
     let (receipt_sha256, origin) = (receipt_sha256.to_owned(), Some(view.task().clone()));
     let status =
@@ -331,8 +332,8 @@ pub(crate) fn intended(
         uncertain_at_stop: None,
         origin: None,
         is_orphaned: false,
-        reused_key: None,
-        is_retry: false,
+        reused_key: intent.key.clone(),
+        is_retry: intent.key.is_some(),
         inherited: 0,
     }
 }
@@ -345,8 +346,8 @@ fn put(view: &mut View, step: &StepId, name: &str, effect: Effect) -> Result<(),
         let is_orphaned = same.is_some_and(|was| was.is_orphaned);
         let inherited = effects.get(name).map_or(0, |was| was.inherited);
         let retried = same.filter(|was| was.is_retry && !was.is_confirmed());
-        let (reused_key, is_retry) =
-            (retried.and_then(|it| it.reused_key.clone()), retried.is_some());
+        let reused_key = effect.reused_key.clone().or(retried.and_then(|it| it.reused_key.clone()));
+        let is_retry = effect.is_retry || retried.is_some();
         let effect = Effect { origin, is_orphaned, reused_key, is_retry, inherited, ..effect };
         effects.insert(name.to_owned(), effect);
     })

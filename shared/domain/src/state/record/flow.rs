@@ -74,3 +74,14 @@ impl Exclusion {
         }
     }
 }
+
+/// An answer to a `once_conflict` hold. It applies only to the conflict that the hold has shown.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OnceAnswer {
+    pub answer: crate::state::hold::Answer,
+    pub round: u32,
+    /// The idempotency key of the earlier effect.
+    pub key: String,
+    /// Digest of the step's own request.
+    pub request_sha256: String,
+}

@@ -333,6 +333,9 @@ pub struct StepState {
     /// The versions of the data sources that it has read in this round, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sources: BTreeMap<String, String>,
+    /// An operator's last answer about its `once` key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub once_answer: Option<Box<super::OnceAnswer>>,
 }
 
 impl StepState {
@@ -402,6 +405,7 @@ impl StepState {
             flow: None,
             workspace: None,
             sources: BTreeMap::new(),
+            once_answer: None,
         }
     }
 

@@ -9,12 +9,12 @@ use standfast_expressions::{
 
 use super::fault_at;
 
-/// Checks that the templates of a step's limits read only what is known when it is claimed.
+/// Checks that the templates of a step's limits and `once` read only what is known when it is claimed.
 pub(super) fn check_limits(step: &StepPlan, base: &str, errors: &mut Vec<Fault>) {
-    for limit in &step.limits {
-        let at = format!("{base}/{}", limit.terms.kind().as_str());
+    let limits = step.limits.iter().map(|it| (it.terms.kind().as_str(), it.templates()));
+    for (field, template) in limits.chain(step.once().map(|it| ("once", it.key.as_str().into()))) {
         let readable = "`args` (the step's input), `input` and `each`";
-        check_template(&limit.templates(), &at, "args", readable, errors);
+        check_template(&template, &format!("{base}/{field}"), "args", readable, errors);
     }
 }
 

@@ -94,6 +94,11 @@ impl ClaimService {
             // The attempt may emit nothing. If this fails, its first chunk marks the retry.
             let _ = append_chunks(&self.engine, &request.task, &at, 0, &[]).await;
         }
+        if let Some(claim) = view.claim(&request.step).map_err(view_error)?
+            && definition.plan.once().is_some()
+        {
+            self.secure_key(&request.task, &request.step, claim).await?;
+        }
         if definition.plan.effect.is_some() {
             let declared = self.declared_effect(&request.task, definition, round);
             claimed.effect = Box::pin(declared).await?;

@@ -50,7 +50,8 @@ impl Engine {
                 return Err(throttled.into());
             }
         };
-        let mut permit = Permit { attempt: ticket.attempt, turn: ticket.turn, limits: Vec::new() };
+        let mut permit =
+            Permit { attempt: ticket.attempt, turn: ticket.turn, limits: Vec::new(), once: None };
         let may_borrow = may_borrow && limits.iter().any(|it| it.id.kind == LimitKind::Concurrency);
         let above = if may_borrow { self.slots_above(&ticket).await? } else { Vec::new() };
         for mut request in limits {

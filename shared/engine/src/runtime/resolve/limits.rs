@@ -41,7 +41,7 @@ pub(super) fn evaluate(
     Ok(limits.iter().map(evaluate).collect())
 }
 
-fn input(view: &View, step: &StepId) -> Result<Value, DecideError> {
+pub(super) fn input(view: &View, step: &StepId) -> Result<Value, DecideError> {
     let definition = view.definition(step)?;
     if let Some(key) = view.step(step)?.input_key(step)
         && let Some(Record::Value(input)) = view.get(&key)?

@@ -30,7 +30,7 @@ def overridden(defined: Mapping[str, Any], given: Mapping[str, Any]) -> Json:
         if old is not None and old is not False:
             merged[name] = old if new is None else merge(old, new)
     if defined.get("effect") is None and given.get("effect") is not None:
-        if asks(defined):
+        if asks(defined) or defined.get("once") is not None:
             _effect("irreversible", given["effect"])
     return merged
 
@@ -108,6 +108,12 @@ def _effect(defined: Any, given: Any) -> Json:
     return merged
 
 
+def _once(defined: Any, given: Any) -> Any:
+    if _terms(defined, "key") != _terms(given, "key"):
+        _refuse("once", defined, given, "omit it, or define a second step under another name")
+    return defined
+
+
 def _limit(option: str, old: Json, new: Json, amounts: tuple[str, ...]) -> Json:
     """Another key or scope is another limit, under which the definition's would not apply."""
     for field in ("key", "shared"):
@@ -167,6 +173,7 @@ _MERGES: dict[str, Callable[[Any, Any], Any]] = {
     "approval": _approval,
     "approvers": _approvers,
     "effect": _effect,
+    "once": _once,
     "concurrency": _concurrency,
     "rate": _rate,
     "lease": _lease,

@@ -45,7 +45,7 @@ export interface ToolSetOptions<Tools extends ToolSet> {
    * A tool's own options replace these, but add to `sensitive`. Tools that `delegate` only take
    * `approval` and `sensitive`.
    */
-  toolDefaults?: Omit<ToolOptions, "name" | "undo" | "durable">;
+  toolDefaults?: Omit<ToolOptions, "name" | "once" | "undo" | "durable">;
   /** Classes without a codec whose instances a tool returns, throws or adds to the task's data. */
   classes?: readonly Class[];
   /** Returns the requests of `needsApproval` and `toolApproval` to your code, not to the inbox. */
@@ -58,7 +58,7 @@ export type DurableTools<Tools extends ToolSet> = Tools;
 type OutputOf<T> = T extends Tool ? InferToolOutput<T> : unknown;
 type ValuesOf<T> = T extends Tool ? InferToolInput<T> | InferToolOutput<T> : unknown;
 
-const TOOL_DEFAULTS = CALL_OPTIONS.filter((option) => option !== "undo");
+const TOOL_DEFAULTS = CALL_OPTIONS.filter((option) => option !== "undo" && option !== "once");
 const TOOL_OPTIONS = [...CALL_OPTIONS, "name", "durable"];
 
 export function wrapTools<Tools extends ToolSet>(

@@ -88,8 +88,8 @@ export type StartOrSignalOptions<Input = object> = KeptSignalOptions &
 /**
  * The options of a step. Without `queue`, it runs in the process of its task.
  *
- * A definition's `queue`, `approval`, `effect`, `undo`, `workspace`, `sensitive`, `concurrency`,
- * `rate` and `priority` also apply when a plan or a client uses the step by name.
+ * A definition's `queue`, `approval`, `effect`, `once`, `undo`, `workspace`, `sensitive`,
+ * `concurrency`, `rate` and `priority` also apply when a plan or a client uses the step by name.
  */
 export interface StepOptions<Output = never> extends StepFieldOptions {
   /** A step that reverses this step's `effect`. It receives `{ result }`. */
@@ -419,11 +419,12 @@ export function stepFields(options: StepOptions): Record<string, unknown> {
     throw new TypeError('editable: expected an array such as ["prompt"]');
   }
   const fields = expandAll(rest);
+  if (options.once) fields.effect ??= { class: "irreversible" };
   if (throwOnFailure) fields.on_failure = "continue";
   if (!undo) return fields;
   if (typeof undo.run !== "function")
     throw new TypeError("undo: expected the result of app.step()");
-  if (!options.effect && !options.approval)
+  if (!fields.effect && !options.approval)
     throw new TypeError('undo: also set `effect`, such as "irreversible"');
   const { queue, retry, timeout, effect } = undo.options ?? {};
   const input = { result: `\${{ effect.receipt }}` };

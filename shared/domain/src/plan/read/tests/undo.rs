@@ -11,8 +11,8 @@ fn invalid_undos_are_rejected() {
         "/steps/1/undo/uses: expected a handler, found `timer`, which cannot undo an effect",
     );
     refused(
-        undo(json!({"uses": "exec", "with": with, "retry": {"max_attempts": 4}})),
-        "/steps/1/undo/retry/max_attempts: expected an integer from 1 to 3, found the number 4",
+        undo(json!({"uses": "exec", "with": with, "retry": {"max_attempts": 0}})),
+        "/steps/1/undo/retry/max_attempts: expected an integer from 1 to 1000, found the number 0",
     );
     refused(
         with_step(json!({"effect": {"class": "none"}, "undo": {"uses": "exec", "with": with}})),

@@ -156,6 +156,12 @@ impl ClaimService {
         let read = |announced: &dyn Announced| {
             let (mut plan, mut errors) =
                 read_call(&step, id.clone(), &site, announced.definitions());
+            // A step without a definition belongs to the app of its function.
+            let definitions = announced.definitions();
+            if definitions.of(&plan).is_none() {
+                let function = definitions.on(&context.name, &context.queue);
+                plan.scope_once(function.and_then(|it| it.key_app()));
+            }
             match prepare_call(&mut plan, is_inline, &context.steps, &*self.handlers, announced) {
                 Ok(templated) if errors.is_empty() => return Ok((plan, templated)),
                 Ok(_) => {}

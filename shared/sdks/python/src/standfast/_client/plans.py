@@ -39,6 +39,7 @@ FUNCTION_OPTIONS = (
 """The options of a function's own step. A continuation inherits all others from its task."""
 
 _DURATION_FIELDS = {
+    "once": ("for",),
     "rate": ("per",),
     "debounce": ("period", "max"),
     "start": ("in", "expires"),
@@ -181,6 +182,11 @@ def _expand(name: str, value: Any) -> Any:
         raise TypeError(
             '`approval` must be True or a mapping, such as {"if": "args.cents > 500"} to ask only '
             f"for some calls; found {type(value).__name__}"
+        )
+    if name == "once" and not isinstance(value, (str, Mapping)):
+        raise TypeError(
+            'the server evaluates `once`, so it must be a key such as "refund:${{ args.order }}"; '
+            f"found {type(value).__name__}"
         )
     if name == "cost" and "estimate" not in value:
         return {"estimate": value}

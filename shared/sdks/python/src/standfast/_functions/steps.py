@@ -30,6 +30,8 @@ def step_fields(options: Mapping[str, Any]) -> Json:
     _check_editable(fields.pop("editable", ()))
     if fields.pop("raise_on_failure", False):
         fields["on_failure"] = "continue"
+    if "once" in fields:
+        fields.setdefault("effect", {"class": "irreversible"})
     if "undo" in fields:
         if "effect" not in fields:
             raise TypeError('a step with `undo` needs an `effect`, such as effect="idempotent"')
@@ -86,7 +88,7 @@ def refuse_approval(options: Mapping[str, Any], subject: str, rewrite: str) -> N
 
 def guards(fields: Json) -> list[str]:
     """Returns the options that protect something only if the server sees the call."""
-    names = ("approval", "effect", "concurrency", "rate")
+    names = ("approval", "once", "effect", "concurrency", "rate")
     return [name for name in names if fields.get(name, False) not in (False, {"class": "none"})]
 
 

@@ -156,6 +156,10 @@ class _AnnouncedOptions(_StepFlow, total=False):
     approval: bool | Mapping[str, Any]
     #: A string is the effect's class, such as `irreversible`.
     effect: str | Mapping[str, Any]
+    #: Sends the effect at most once for a key such as `"refund:${{ args.order }}"`, across all
+    #: tasks of the app and tenant. A repeat gets the receipt, and a different request is held.
+    #: `{"key": …, "for": "24h"}` frees the key after that time. Implies `effect="irreversible"`.
+    once: str | Mapping[str, Any]
     #: Provides the task's directory as `attempt.workspace`.
     workspace: bool
     #: Masks values for operators: `True` for all, or field names at any depth. `args` and `result`
@@ -214,8 +218,9 @@ class TaskOptions(_PlanOptions, total=False):
 class StepOptions(_StepFields, total=False):
     """Options of a step. A mapping has the same form as the plan field of that name.
 
-    A definition's `approval`, `effect`, `undo`, `workspace`, `sensitive`, `concurrency`, `rate` and
-    `priority` also apply when a plan or a client uses the step by name. No call can weaken them.
+    A definition's `approval`, `effect`, `once`, `undo`, `workspace`, `sensitive`, `concurrency`,
+    `rate` and `priority` also apply when a plan or a client uses the step by name. No call can
+    weaken them.
 
     **Sensitive fields.** With `sensitive=["card"]`, operators see `[masked]` wherever that value
     recurs in the job. A call can only add names. A name that the annotations rule out raises
