@@ -58,6 +58,33 @@ async def delivery(order: str) -> str:
     return await pay(order, cents)
 
 
+@app.task(retry=ATTEMPTS)
+async def reminder(order: str) -> str:
+    return await pay.options(once="order:${{ args.order }}")(order, 500)
+
+
+@app.task(retry=ATTEMPTS)
+async def basket(order: str) -> str:
+    await sf.wait_for_signal("go")
+    if order == "slow":
+        await sf.sleep("1h")
+    return await pay(order, 500)
+
+
+@app.conversation(state=list)
+async def chat(history: list[str], message: str) -> str:
+    if message == "slow":
+        await sf.sleep("1h")
+    return message if message == "hello" else await pay(message, 500)
+
+
+@app.task(retry=ATTEMPTS)
+async def subscription(order: str, month: int = 0) -> str:
+    if month < 2:
+        await sf.continue_as_new(order, month + 1)
+    return await pay(order, 500)
+
+
 @app.step(effect="irreversible", retry=1)
 async def refund(receipt: str) -> None:
     if receipt.startswith("declined"):

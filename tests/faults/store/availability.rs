@@ -36,6 +36,11 @@ fn a_restore_repeats_no_payment_and_revives_no_task() {
 }
 
 #[test]
+fn once_keys_and_task_ids_survive_failovers_and_restores() {
+    run("test_causes");
+}
+
+#[test]
 fn restricted_redis_users_can_run_standfast() {
     run("test_access");
 }

@@ -1,6 +1,7 @@
 // A step with `once` sends its effect at most once for a key, across tasks.
 
 import { expect, test } from "vitest";
+import { callOptions } from "../src/floor.js";
 import { runTask } from "../src/testing.js";
 import { AgentRig } from "./ai/agent-rig.js";
 
@@ -34,5 +35,5 @@ test("the kit shares a key between calls, and a call cannot change it", async ()
   const { output } = await runTask(ticket, undefined);
   expect(output?.[0]).toBe(output?.[1]);
   expect(sent.toSorted()).toEqual(["A", "B"]);
-  expect(() => refund.with({ once: "other" })).toThrow("`once` would weaken");
+  expect(() => callOptions("refund", { once }, { once: "other" })).toThrow("`once` would weaken");
 });
