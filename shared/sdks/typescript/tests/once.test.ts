@@ -2,6 +2,7 @@
 
 import { expect, test } from "vitest";
 import { callOptions } from "../src/floor.js";
+import { NotSent } from "../src/index.js";
 import { runTask } from "../src/testing.js";
 import { AgentRig } from "./ai/agent-rig.js";
 
@@ -36,4 +37,24 @@ test("the kit shares a key between calls, and a call cannot change it", async ()
   expect(output?.[0]).toBe(output?.[1]);
   expect(sent.toSorted()).toEqual(["A", "B"]);
   expect(() => callOptions("refund", { once }, { once: "other" })).toThrow("`once` would weaken");
+});
+
+test("a refusal frees the key of an idempotent step", async () => {
+  class Declined extends NotSent {
+    isPermanent = true;
+  }
+  const app = rig.app();
+  const charge = app.step(
+    "charge",
+    ({ card }: { order: string; card: string }) => {
+      if (card === "expired") throw new Declined();
+      return card;
+    },
+    { once, effect: "idempotent" },
+  );
+  const checkout = app.task("checkout", async () => {
+    await charge({ order: "A", card: "expired" }).catch(() => {});
+    return charge({ order: "A", card: "valid" });
+  });
+  expect((await runTask(checkout, undefined)).output).toBe("valid");
 });

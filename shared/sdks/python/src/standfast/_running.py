@@ -28,7 +28,7 @@ from ._worker.failure_log import log_failure
 from ._worker.invocation import Invocation
 from ._worker.link import Link
 from ._worker.logs import LogWriter
-from ._worker.outcomes import completion_of, failed, is_fenced, report_answer
+from ._worker.outcomes import completion_of, failed, is_fenced, means_not_sent, report_answer
 from ._worker.socket import Reply
 from ._worker.state import AttemptState, Headroom, Perform, Returned
 from ._workspace import Workspace
@@ -229,7 +229,8 @@ class RunningAttempt(AttemptState):
         elif self._declared:
             self._declared.finish(completion, error)
         else:
-            if error and self.claim.get("effect") and not self.was_called:
+            is_unsent = not self.was_called or (means_not_sent(error) and not self._has_effects)
+            if error and self.claim.get("effect") and is_unsent:
                 completion["outcome"]["effect"] = {"not_landed": "not_sent"}
             self._handler_ended(completion)
 

@@ -189,6 +189,10 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   private record(outcome: Outcome, isStray: boolean, unsaved?: Failure): void {
     const end = (reported: Outcome) => this.endHandler(reported, isStray);
+    // After a stray error the handler is still running, and may yet send.
+    if (outcome.status === "failed" && outcome.notSent && !isStray && !this.hasEffects) {
+      outcome.effect = { not_landed: "not_sent" };
+    }
     if (!this.declared || !this.needsReport) end(unsaved ?? outcome);
     else void this.declared.finish(outcome, isStray, unsaved).then(end);
   }
