@@ -24,7 +24,11 @@ def check_amount(_: RunContext, order: str, cents: int) -> None:
         raise ModelRetry("That amount was not paid for this order.")
 
 
-REFUND = {"effect": "idempotent", "once": "refund:${{ args.order }}", "approval": {"by": "end_user"}}
+REFUND = {
+    "effect": "idempotent",
+    "once": "refund:${{ args.order }}",
+    "approval": {"by": "end_user"},
+}
 
 
 @agent.tool_plain(args_validator=check_amount, metadata={"standfast": REFUND})

@@ -76,7 +76,8 @@ class RestoreTest(unittest.TestCase):
         def say(key: str, message: str) -> str:
             options = {"conversation": {}, "wait_for_handlers": True}
             body = {"message": message, "id": message, "options": options}
-            return str(shop.request("POST", f"/conversations/chat/messages?key={key}", body)["task"])
+            sent = shop.request("POST", f"/conversations/chat/messages?key={key}", body)
+            return str(sent["tasks"][0])
 
         def start() -> dict[str, str]:
             return {
