@@ -1,6 +1,7 @@
 """`once` keys, and tasks without an idempotency key, survive failovers and restores."""
 
 import unittest
+from functools import partial
 
 from shop import Shop, long_only, new_shop, runbook
 from topologies import Cluster, Sentinel, Topology, eventually
@@ -33,15 +34,16 @@ class OnceTest(unittest.TestCase):
                 redis.kill(host)
                 redis.wait_for_primaries(outside=host)
 
-        def has_completed(order: str, task: str) -> bool:
-            view = shop.get(f"/tasks/{task}")
-            if any(it["reason"] == "uncertain_effect" for it in view.get("holds", [])):
-                shop.resolve(task, order)
-            return bool(view["state"] == "completed")
+        def have_completed(order: str) -> bool:
+            views = {task: shop.get(f"/tasks/{task}") for task in tasks[order]}
+            for task, view in views.items():
+                if any(it["reason"] == "uncertain_effect" for it in view.get("holds", [])):
+                    shop.resolve(task, order)
+            return all(view["state"] == "completed" for view in views.values())
 
         for order, rivals in tasks.items():
             rivals.append(remind(shop, order, RIVALS))
-            eventually(order, lambda: all([has_completed(order, it) for it in rivals]))  # noqa: B023
+            eventually(order, partial(have_completed, order))
             for task in rivals:
                 shop.assert_paid(task, order)
 

@@ -128,12 +128,12 @@ impl From<Submission> for Start {
 }
 
 impl Message {
-    /// Returns the ID of the turn that it starts. After a rewind, that replaces the task that had it.
+    /// Returns the ID of the turn that it starts. After a rewind, it follows the replaced one.
     pub fn turn_id(&self, mailbox: &TaskId) -> TaskId {
         TaskId::child(mailbox, ["~turn", self.task.as_ref().map_or("", TaskId::as_str), &self.id])
     }
 
-    /// Returns the ID of the receiver that it starts for `owner`, unless that has an idempotency key.
+    /// Returns the ID of the receiver that it starts for `owner`, if that has no idempotency key.
     pub fn receiver_id(&self, mailbox: &TaskId, owner: &Principal) -> TaskId {
         let mut id = TaskId::child(mailbox, ["~receiver", &self.id]).placed_for(owner);
         while self.returned_by.contains(&id) {

@@ -248,8 +248,8 @@ impl Engine {
         }
     }
 
-    /// Returns the ID that follows from a task's cause, or the first alternative that no stored task
-    /// has. A mailbox may forget a message ID before the task that it started is deleted.
+    /// Returns the ID that follows from a task's cause, or the first alternative that no stored
+    /// task has. A mailbox may forget a message ID before the task that it started is deleted.
     pub(crate) async fn unused_id(&self, mut id: TaskId) -> Result<TaskId, EngineError> {
         while self.read_header(&id).await?.is_some() {
             id = id.alternative();

@@ -9,7 +9,7 @@ use standfast_expressions::{
 
 use super::fault_at;
 
-/// Checks that the templates of a step's limits and `once` read only what is known when it is claimed.
+/// Checks that a step's limits and `once` read only what is known when it is claimed.
 pub(super) fn check_limits(step: &StepPlan, base: &str, errors: &mut Vec<Fault>) {
     let limits = step.limits.iter().map(|it| (it.terms.kind().as_str(), it.templates()));
     for (field, template) in limits.chain(step.once().map(|it| ("once", it.key.as_str().into()))) {
