@@ -17,6 +17,7 @@ mod lease;
 pub(crate) mod ledger;
 mod lifecycle;
 mod lineage;
+mod once;
 mod owner;
 mod policy;
 mod published;

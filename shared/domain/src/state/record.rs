@@ -62,7 +62,7 @@ pub use effect::SentRequest;
 pub use effect::effect_key;
 pub use effect::{HANDLER_EFFECT, MAIN_EFFECT};
 pub(crate) use effect::{is_declared, sender_of};
-pub use flow::StepFlow;
+pub use flow::{OnceAnswer, StepFlow};
 pub use function::FunctionStart;
 pub use function::{
     Call, CallKind, Delta, FunctionState, Incompatibility, JOURNAL_CHUNK, Rejection, RepeatedCalls,

@@ -177,7 +177,8 @@ pub(super) fn take_key(
         target: None,
         says: None,
         is_manual: false,
-    };
+key: None,
+};
     let (step, name) = (new.step.plan.id.clone(), new.name.to_owned());
     let reused = KeyReused { step, name, intent, key: entry.key.clone(), from };
     changes.push(LineageChange::KeyReused(Box::new(reused)).into());

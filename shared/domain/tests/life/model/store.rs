@@ -12,8 +12,8 @@ use standfast_domain::state::record::{Gate, Header, Key, Record};
 pub struct ModelStore {
     fields: BTreeMap<String, StoredRecord>,
     keys: BTreeMap<String, Key>,
-    /// The gates of ancestor tasks.
-    above: BTreeMap<TaskId, StoredRecord>,
+    /// The gates of ancestor tasks, and the ledger, by scope and field.
+    others: BTreeMap<(TaskId, String), StoredRecord>,
     pub events: Vec<Vec<u8>>,
     pub indexes: BTreeSet<IndexEntry>,
 }
@@ -22,9 +22,8 @@ impl ModelStore {
     /// Reads a record and its version, and remembers the key of its field.
     pub fn load(&mut self, key: &Key) -> (Option<Record>, Option<CommitId>) {
         let stored = match key.other_task() {
-            Some(task) => self.above.get(task),
-            None => {
-                self.learn(key);
+            Some(task) => self.others.get(&(task.clone(), key.field())),
+None => { self.learn(key);
                 self.fields.get(&key.field())
             }
         };
@@ -35,9 +34,10 @@ impl ModelStore {
 
     /// Writes the gate of an ancestor task.
     pub fn set_gate_above(&mut self, task: &TaskId, gate: Gate) {
-        let version = CommitId(self.above.get(task).map_or(1, |stored| stored.version.0 + 1));
+        let place = (task.clone(), Key::Gate.field());
+let version = CommitId(self.others.get(&place).map_or(1, |stored| stored.version.0 + 1));
         let stored = StoredRecord { version, bytes: Record::Gate(gate).encode() };
-        self.above.insert(task.clone(), stored);
+        self.others.insert(place, stored);
     }
 
     /// Remembers which key a field name belongs to.
@@ -49,7 +49,7 @@ impl ModelStore {
     pub fn commit(&mut self, commit: &Commit) -> bool {
         let holds = commit.guards.iter().all(|guard| {
             let stored = match &guard.task {
-                Some(task) => self.above.get(task),
+                Some(task) => self.others.get(&(task.clone(), guard.field.clone())),
                 None => self.fields.get(&guard.field),
             };
             stored.map(|stored| stored.version) == guard.version
@@ -69,7 +69,11 @@ impl ModelStore {
                 }
             }
         }
-        self.events.extend(commit.events.iter().cloned());
+        for (task, field, bytes) in commit.replacements() {
+let stored = StoredRecord { version: commit.id, bytes: bytes.to_vec() };
+self.others.insert((task.clone(), field.to_owned()), stored);
+}
+self.events.extend(commit.events.iter().cloned());
         self.change(&commit.indexes);
         true
     }
