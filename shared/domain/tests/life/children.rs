@@ -213,6 +213,7 @@ fn grandchild_with(link: impl FnOnce(&mut ParentLink)) -> (TaskId, DomainHarness
     let mut submission =
         submission(plan(vec![step("a", &[]), step("b", &[])], vec![step("tidy", &[])]));
     let mut above = ParentLink {
+        job: None,
         ancestors: vec![root.clone(), parent],
         position: ChildPosition { step: id("all"), index: 0, start: 1 },
         item: None,
