@@ -98,7 +98,7 @@ async fn a_repeat_waits_for_the_first_request_and_gets_its_receipt() {
     second.assert_gets(json!("r-1")).await;
     assert!(!world.key_record().await.unwrap().contains("A-17"));
 
-    let other = with(json!({}), json!({ "args": { "order": "B-2", "cents": 10 } }));
+    let other = json!({ "args": { "order": "B-2", "cents": 10 } });
     world.submit(plan(10, other)).await.send_refund(json!("r-2")).await;
 }
 
@@ -123,7 +123,7 @@ async fn a_large_receipt_outlives_its_sender_in_a_repeat() {
     let second = world.refund(10).await;
     second.assert_not_run("succeeded").await;
     first.delete().await;
-    assert_eq!(second.get("steps/pay/output").await, receipt);
+    assert!(second.get("steps/pay").await["output"] == receipt);
 }
 
 #[tokio::test]
@@ -253,7 +253,7 @@ async fn a_deleted_task_leaves_only_the_fact_that_it_has_sent() {
     assert!(!world.key_record().await.unwrap().contains("sha256"));
     let second = world.refund(10).await;
     second.assert_not_run("once_conflict").await;
-    second.ok("own", "steps/pay/answers", json!({ "answer": "respond", "output": "r-1" })).await;
+    second.ok("own", "steps/pay/answers", json!({ "answer": "respond", "input": "r-1" })).await;
     second.assert_gets(json!("r-1")).await;
 }
 

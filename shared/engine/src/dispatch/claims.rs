@@ -6,6 +6,7 @@ pub mod functions;
 mod intents;
 mod log;
 mod once;
+mod once_keys;
 mod outcome;
 mod undos;
 

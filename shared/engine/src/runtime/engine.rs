@@ -5,7 +5,6 @@ mod follow_ups;
 mod held_tasks;
 mod limits;
 mod observers;
-pub(crate) mod once;
 mod queue_settings;
 mod queues;
 mod records;

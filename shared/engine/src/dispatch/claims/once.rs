@@ -11,9 +11,9 @@ use standfast_domain::rules::once::{OnceOutcome, Verdict};
 use standfast_domain::state::record::{Claim, Key};
 use standfast_domain::state::view::{Attempt, View};
 
+use super::once_keys::{DecidedKey, OnceStatus};
 use super::{ClaimService, StepClaimRequest, view_error};
 use crate::ports::StoreError;
-use crate::runtime::engine::once::{DecidedKey, OnceStatus};
 use crate::{EngineError, retry_on_conflict};
 
 impl ClaimService {

@@ -9,21 +9,20 @@ use standfast_domain::state::index::SEPARATOR;
 use standfast_domain::state::record::{Key, Payload};
 use standfast_domain::state::view::View;
 
-use super::Engine;
 use crate::runtime::resolve::once_key;
 use crate::runtime::versioned;
-use crate::{EngineError, retry_on_conflict};
+use crate::{Engine, EngineError, retry_on_conflict};
 
 /// `TASK|KEY`, for each key whose record may name a step of the task.
 const ONCE_KEYS: &str = "once-keys";
 
 /// A step's key and what it may do under it, unless the key cannot be evaluated.
-pub(crate) struct OnceStatus {
+pub(super) struct OnceStatus {
     pub contender: Contender,
     pub decided: Result<DecidedKey, String>,
 }
 
-pub(crate) struct DecidedKey {
+pub(super) struct DecidedKey {
     pub key: OnceKey,
     /// The version of the record on which the verdict rests.
     pub version: Option<CommitId>,
@@ -43,7 +42,7 @@ impl Engine {
 
     /// Returns `None` for a step without `once`.
     #[boxed]
-    pub(crate) async fn once_status(
+    pub(super) async fn once_status(
         &self,
         task: &TaskId,
         step: &StepId,
