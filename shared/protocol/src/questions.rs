@@ -39,8 +39,7 @@ pub struct Question {
     /// `effect_changed`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confirmed_effects: Vec<String>,
-    /// The keys of similar requests that earlier calls have sent, or may have, without the code
-    /// receiving their results. A request that differs can be sent in addition to them.
+    /// The keys of abandoned effects that the step would retry, wait for or be held for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub related_effects: Vec<String>,
     /// With `evidence: workspace`, the latest changes, oldest first. Omitted in lists.
@@ -66,12 +65,12 @@ pub struct Question {
 }
 
 impl Question {
-    /// Warns an approver of the similar requests that may have been carried out, if any.
+    /// Warns an approver of the abandoned effects that may have been carried out, if any.
     pub fn related_effects_note(&self) -> Option<String> {
         (!self.related_effects.is_empty()).then(|| {
             format!(
-                "{}. An earlier call may have sent this request or one that it replaces, and the \
-                 code has no result of it. It is not sent again without a decision",
+                "{}. An abandoned call may have sent this request or one that it replaces, and the \
+                 code has no result of it. It is not repeated without a decision",
                 self.related_effects.join(", ")
             )
         })

@@ -111,8 +111,7 @@ pub struct OpenRequest {
     pub approvals: u32,
     /// Whether an earlier run has already performed the step's side effect.
     pub is_repeated: bool,
-    /// Whether an earlier call may have sent a similar request, whose result the code did not
-    /// receive.
+    /// Whether an abandoned call may have sent this request, or one that it replaces.
     #[serde(default, skip_serializing_if = "crate::is_false")]
     pub has_related_effect: bool,
     /// When the request expires.

@@ -4038,10 +4038,7 @@ export interface components {
             asked: components["schemas"]["Asked"];
             /** @description When the request expires. */
             expires_at?: string | null;
-            /**
-             * @description Whether an earlier call may have sent a similar request, whose result the code did not
-             *     receive.
-             */
+            /** @description Whether an abandoned call may have sent this request, or one that it replaces. */
             has_related_effect?: boolean;
             /** @description Identifies the request and its content. */
             id: string;
@@ -4236,10 +4233,7 @@ export interface components {
             quorum: number;
             /** @description `approval` or `input`. */
             reason: string;
-            /**
-             * @description The keys of similar requests that earlier calls have sent, or may have, without the code
-             *     receiving their results. A request that differs can be sent in addition to them.
-             */
+            /** @description The keys of abandoned effects that the step would retry, wait for or be held for. */
             related_effects?: string[];
             /** @description When the request was opened. */
             since: string;

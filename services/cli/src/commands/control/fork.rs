@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 use standfast_protocol::forks::{ForkPlan, ForkRequest};
-use standfast_protocol::tasks::TaskView;
 
 use super::rewind_plan::{approvals_line, named};
 use crate::commands::start::warnings;
@@ -14,10 +13,6 @@ use crate::failure::CliError;
 use crate::output;
 use crate::plan_file::{self, inputs};
 use crate::text;
-
-/// The warning for a fork of an unfinished task.
-const STILL_ACTIVE: &str = "the original is still active; both will run the remaining steps, so \
-                            their side effects can happen twice";
 
 /// The arguments of `standfast fork`.
 #[derive(Args, Debug)]
@@ -29,8 +24,8 @@ Examples:
 
 The new task reuses the outputs and artifacts of the steps that had finished at that point, and the
 receipts of the side effects that the original has sent so far. The original task is not changed.
-If it is unfinished, both tasks run the remaining steps, and each sends their side effects. Cancel
-the original to avoid that.")]
+If it is unfinished, both tasks run the remaining steps, and a side effect that both reach is sent
+once.")]
 pub struct ForkArgs {
     /// Task ID
     task: String,
@@ -79,13 +74,9 @@ pub async fn execute(args: ForkArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Completed);
     }
     let key = args.key.unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
-    let original = connection.client.get(&args.task).await?;
     let forked = connection.client.fork_keyed(&args.task, &wanted, &key).await?;
     let works = connection.embedded.is_none();
     connection.close().await;
-    if let Some(warning) = active_warning(&original, &args.server.arguments()) {
-        output::note(&warning);
-    }
     if args.json {
         output::json(&forked)?;
         return Ok(Exit::Completed);
@@ -99,13 +90,6 @@ pub async fn execute(args: ForkArgs) -> Result<Exit, CliError> {
         output::note(&args.server.idle_note(Some(&forked.id)));
     }
     Ok(Exit::Completed)
-}
-
-/// Warns that an unfinished original can send the same side effects as its fork.
-fn active_warning(original: &TaskView, server: &str) -> Option<String> {
-    let id = text::plain(&original.id);
-    (!original.state.is_ended())
-        .then(|| format!("warning: {STILL_ACTIVE}\nto cancel it: standfast cancel {id}{server}"))
 }
 
 fn lines(plan: &ForkPlan) -> Vec<String> {
@@ -123,7 +107,7 @@ fn lines(plan: &ForkPlan) -> Vec<String> {
         lines.push(format!("inherit     side effect `{name}` of `{step}`: {what}"));
     }
     if plan.continues {
-        lines.push(format!("warning     {STILL_ACTIVE}"));
+        lines.push("share       side effects with the original, which is still active".to_owned());
     }
     lines
 }
@@ -131,18 +115,8 @@ fn lines(plan: &ForkPlan) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use standfast_protocol::forks::InheritedEffect;
-    use standfast_protocol::tasks::TaskState;
 
     use super::*;
-    use crate::show::samples;
-
-    #[test]
-    fn forking_an_unfinished_task_warns_about_its_side_effects() {
-        let warning =
-            active_warning(&samples::task("t1", TaskState::Waiting), " --data d").unwrap();
-        assert!(warning.contains("twice") && warning.ends_with("standfast cancel t1 --data d"));
-        assert_eq!(active_warning(&samples::task("t1", TaskState::Completed), ""), None);
-    }
 
     #[test]
     fn a_preview_lists_steps_and_inherited_effects() {

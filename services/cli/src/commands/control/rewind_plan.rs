@@ -276,21 +276,13 @@ fn consequences(tasks: &RewoundTasks) -> impl Iterator<Item = String> {
              loses the results of their steps"
         ),
     };
-    let running = format!(
-        "warning     {open} of them keep running, and the rerun can repeat their later effects"
-    );
     let keeps_running = *open > 0 && *choice != TasksChoice::Stop;
     let urls = "warning     their callback URLs, if any, stop working".to_owned();
     let are_cancelled =
         *open > 0 && !keeps_running && tasks.turns == 0 && tasks.successor.is_none();
-    [
-        (*effects > 0, kept),
-        (*cancelled > 0, stopped),
-        (keeps_running, running),
-        (are_cancelled, urls),
-    ]
-    .into_iter()
-    .filter_map(|(applies, line)| applies.then_some(line))
+    [(*effects > 0, kept), (*cancelled > 0, stopped), (are_cancelled, urls)]
+        .into_iter()
+        .filter_map(|(applies, line)| applies.then_some(line))
 }
 
 #[cfg(test)]

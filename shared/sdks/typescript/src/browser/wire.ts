@@ -25,7 +25,7 @@ export interface OpenRequest {
   approvals: number;
   /** Whether an earlier run has already performed the step's side effect. */
   is_repeated: boolean;
-  /** Whether an earlier call may have sent a similar request, whose result the code did not receive. */
+  /** Whether an abandoned call may have sent this request, or one that it replaces. */
   has_related_effect?: boolean;
   expires_at?: string;
 }
