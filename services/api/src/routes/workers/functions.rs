@@ -11,7 +11,8 @@ use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::plan::definition::{Definitions, HandlerSet};
 use standfast_domain::queries::journal::{CallIdentity, describe_calls};
 use standfast_domain::rules::functions::{
-    CALLS_MAX, ChangedCall, Cleanup, FunctionAction, FunctionRequest, SdkSupport, read_publication,
+    CALLS_MAX, ChangedCall, Cleanup, FunctionAction, FunctionRequest, OPEN_MAX, SdkSupport,
+    read_publication,
 };
 use standfast_domain::state::record::{
     Call, CallKind as Kind, ContinueOptions, Covered, FunctionStart, Runtime, TurnCall,
@@ -300,8 +301,8 @@ pub(super) fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
 
 fn overtaken_calls(call: &FunctionCall) -> Result<Vec<StepId>, ApiError> {
     let (pointer, found) = ("/calls/overtakes", call.overtakes.len());
-    if found > CALLS_MAX {
-        return Err(bad_parameter(pointer, format!("expected at most {CALLS_MAX}, found {found}")));
+    if found > OPEN_MAX {
+        return Err(bad_parameter(pointer, format!("expected at most {OPEN_MAX}, found {found}")));
     }
     call.overtakes.iter().map(|id| step_id(pointer, id)).collect()
 }

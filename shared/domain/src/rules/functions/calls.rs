@@ -27,7 +27,7 @@ use crate::state::view::{Attempt, View};
 /// The maximum number of calls in one request. One commit adds, releases and claims them.
 pub const CALLS_MAX: usize = 25;
 /// The maximum number of open calls of a function, whose state lists them.
-const OPEN_MAX: usize = 1_000;
+pub const OPEN_MAX: usize = 1_000;
 /// The maximum length of a chain of deltas. Reading a call's arguments follows the chain.
 const DELTAS_MAX: u32 = 512;
 /// The maximum size of a fingerprint: a SHA-256 in hex.

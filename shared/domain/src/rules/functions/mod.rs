@@ -27,7 +27,7 @@ pub(super) mod turns;
 use std::sync::Arc;
 
 use self::adoption::Progress;
-pub use self::calls::{CALLS_MAX, NewCall};
+pub use self::calls::{CALLS_MAX, NewCall, OPEN_MAX};
 pub use self::changed_calls::ChangedCall;
 pub use self::cleanup::Cleanup;
 use self::connected::ConnectedBuilds;

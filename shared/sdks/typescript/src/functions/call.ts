@@ -10,7 +10,6 @@ import type { Execution } from "./execution.js";
 import { fingerprint } from "./identity.js";
 import type { Recording } from "./own-data/recording.js";
 import {
-  BATCH_MAX,
   type CallKind,
   type CallMessage,
   type Covers,
@@ -203,7 +202,7 @@ export class Call {
     const covers = spec.covers?.();
     if (covers && (spec.step.approval || spec.step.effect)) message.covers = covers;
     if (spec.isInterruptible) message.interruptible = true;
-    if (this.overtakes.length > 0) message.overtakes = this.overtakes.splice(0).slice(-BATCH_MAX);
+    if (this.overtakes.length > 0) message.overtakes = this.overtakes.splice(0);
     if (this.hint) message.hint = this.hint;
     if (this.shareable === undefined) return message;
     let best = 0;

@@ -13,9 +13,6 @@ from dataclasses import dataclass
 from .calls import Call
 from .tasks import FunctionTask
 
-OVERTAKEN_MAX = 25
-"""The server's limit for the `overtakes` of a call."""
-
 
 @dataclass(eq=False)
 class _Contender:
@@ -123,7 +120,7 @@ class AbandonedCalls:
             else:
                 abandoned.append(loser.call.id)
                 self._forget(loser)
-        call.overtakes = overtaken[-OVERTAKEN_MAX:]
+        call.overtakes = overtaken
         return abandoned
 
     def take_all(self) -> list[str]:
