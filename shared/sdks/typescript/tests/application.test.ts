@@ -7,7 +7,6 @@ import {
   App,
   continueAsNew,
   currentAttempt,
-  directly,
   inTask,
   type Middleware,
   Permanent,
@@ -167,7 +166,7 @@ test("console output has the task's ID, reaches its log, and is not repeated", a
   const task = await job.start();
   await rig.suspended(task.id, "signal.go-1");
   console.log("host %d", 1);
-  await directly(work);
+  await work();
   await task.signal("go");
   await rig.result(task);
   const label = `[${task.id}/main]`;

@@ -38,13 +38,14 @@ beforeAll(async () => {
   });
 });
 
-test("Deno runs no task without the preload", () => {
-  const code = `import { App } from "standfast";
-    const app = new App(); app.task("job", () => 1); app.worker();`;
+test("Deno runs a task without the preload", () => {
+  const code = `import { App } from "standfast"; import { runTask } from "standfast/testing";
+    const app = new App(); const job = app.task("job", () => "ran"); app.worker();
+    console.log((await runTask(job)).output);`;
   const env = { ...process.env, DENO_NO_UPDATE_CHECK: "1", DENO_DIR: rig.server.folder };
   const args = ["eval", "--no-lock", "--node-modules-dir=manual", code];
-  const { stderr } = spawnSync(resolve("node_modules/.bin/deno"), args, { env, timeout: 60_000 });
-  expect(String(stderr)).toContain("--preload npm:standfast/deno");
+  const run = spawnSync(resolve("node_modules/.bin/deno"), args, { env, timeout: 60_000 });
+  expect(String(run.stdout), String(run.stderr)).toBe("ran\n");
 });
 
 describe.each([

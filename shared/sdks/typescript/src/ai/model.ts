@@ -6,7 +6,6 @@ import { CallCancelled } from "../errors.js";
 import { stepHandler } from "../functions/bodies.js";
 import { activeAttempt, activeTask, type TaskScope } from "../functions/context.js";
 import { type StepOptions, stepFields } from "../functions/definitions.js";
-import { lostContext } from "../functions/direct-calls.js";
 import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
 import { releaseStream } from "../functions/streams.js";
@@ -64,7 +63,7 @@ const wrapped = new WeakMap<Model, Model>();
 
 /**
  * Wraps a model. Inside a task, each call is a step. Inside a step, its cost and deltas belong to
- * that step. Elsewhere the model is unchanged, but needs `directly` in a process that runs tasks.
+ * that step. Elsewhere the model is unchanged.
  */
 export function durableModel(model: LanguageModel, options: ModelOptions = {}): Model {
   const resolved = resolve(model);
@@ -126,8 +125,6 @@ class ModelSteps {
   call(send: Send, request: Request): Promise<Reply> | undefined {
     const [task, attempt] = [activeTask(), activeAttempt()];
     if (task) return this.asStep(task, send, request);
-    const refusal = lostContext(`the model ${this.label}`);
-    if (refusal) throw refusal;
     return attempt && this.inStep(attempt, send, request);
   }
 

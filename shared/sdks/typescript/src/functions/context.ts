@@ -113,3 +113,20 @@ export function requireTask(callee: string): TaskScope {
       "standfast/testing",
   );
 }
+
+/**
+ * Throws if a step that is called outside any task may belong to one. A direct call, such as from a
+ * request handler, looks the same, so this needs a function that is waiting for a callback.
+ */
+export function refuseLostContext(callee: string): void {
+  if (contexts.getStore()) return;
+  for (const execution of executions) {
+    if (!execution.awaitsCallback) continue;
+    throw new Permanent(
+      `${callee}() was called outside any task while task ${execution.task} waits for a callback, ` +
+        "so it would not be recorded. Event emitters and shared queues lose the task's context: " +
+        "wrap the callback in AsyncResource.bind(), or await the event and then call the step. " +
+        "If the call belongs to no task, wrap it in directly(() => …)",
+    );
+  }
+}

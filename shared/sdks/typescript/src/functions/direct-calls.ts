@@ -5,15 +5,12 @@ import { shared } from "../copies.js";
 import { Permanent } from "../errors.js";
 import { effectOf } from "../floor.js";
 import type { StepFieldOptions } from "../plan.js";
-import { followHandlers, handlerAttempt } from "../worker/handler-context.js";
-import { activeAttempt, activeTask, misuse } from "./context.js";
+import { activeAttempt, activeTask, misuse, refuseLostContext } from "./context.js";
 
 /** Starts the task ID of a direct call. */
 export const LOCAL_TASK = "local-";
 
 const origins = shared("callOrigins", () => new AsyncLocalStorage<"direct" | "middleware">());
-/** The workers of this process that are running and have tasks. */
-const taskWorkers = shared("task workers", () => new Set<object>());
 
 /** Returns whether the caller is the code of a running task, or one of its steps. */
 export function inTask(): boolean {
@@ -21,9 +18,8 @@ export function inTask(): boolean {
 }
 
 /**
- * Declares that the steps, durable tools and durable models that `body` calls belong to no task.
- * While a worker runs tasks in this process, such calls need it, because they look like those of a
- * callback that has lost its task's context. In a task it changes nothing.
+ * Declares that the plain steps that `body` calls belong to no task. You need it only if such a
+ * call is refused because a task of this process waits for a callback. In a task it changes nothing.
  *
  * A step with `approval`, `effect`, `concurrency` or `rate` still throws.
  */
@@ -52,28 +48,7 @@ export function checkOrigin(name: string): void {
   if (origin === "middleware") {
     throw new Permanent(`${name}() was called by a middleware; call it from the task instead`);
   }
-  const refusal = lostContext(`${name}()`);
-  if (refusal) throw refusal;
-}
-
-/** Notes a worker that runs tasks, until the returned function is called. */
-export function noteTaskWorker(worker: object): () => void {
-  // Otherwise a plain handler's calls would have no context either.
-  followHandlers();
-  taskWorkers.add(worker);
-  return () => void taskWorkers.delete(worker);
-}
-
-/** Returns an error for a call without any context, which a task of this process may have queued. */
-export function lostContext(callee: string): Permanent | undefined {
-  if (taskWorkers.size === 0) return undefined;
-  if (activeTask() || activeAttempt() || handlerAttempt() || origins.getStore()) return undefined;
-  return misuse(
-    `${callee} was called outside any task, in a process that runs tasks, so it would not be ` +
-      "recorded. Event emitters, pools and shared queues lose the task's context: wrap the " +
-      "callback in AsyncResource.bind(), or await the event and then make the call. If the call " +
-      "belongs to no task, wrap it in directly(() => …)",
-  );
+  if (!origin) refuseLostContext(name);
 }
 
 /** `test` is the code that runs the step without its guard. */

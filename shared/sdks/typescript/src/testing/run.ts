@@ -3,8 +3,6 @@
 import { isDeepStrictEqual } from "node:util";
 import { outputOf } from "../client/waiting.js";
 import type { Registry } from "../functions/definitions.js";
-import { noteTaskWorker } from "../functions/direct-calls.js";
-import { checkNamedImports } from "../functions/globals/named-imports.js";
 import type { Schemas } from "../types.js";
 import { durationMs } from "../values/duration.js";
 import { COUNTED, fromMicros } from "../worker/costs.js";
@@ -32,7 +30,6 @@ export class Run {
     registry: Registry,
     private readonly script: Script,
   ) {
-    checkNamedImports();
     this.worker = new TestWorker(world, registry, script);
   }
 
@@ -44,14 +41,9 @@ export class Run {
     const { after, mode = "halt" } = typeof cancel === "object" ? cancel : { after: cancel };
     if (after !== undefined)
       timeline.at(startedAt + durationMs(after), () => this.stop(root, mode));
-    const release = noteTaskWorker(this.worker);
-    try {
-      for (;;) {
-        const ending = await this.advance(root);
-        if (ending) return this.read(ending);
-      }
-    } finally {
-      release();
+    for (;;) {
+      const ending = await this.advance(root);
+      if (ending) return this.read(ending);
     }
   }
 

@@ -2,8 +2,6 @@
 
 import type { CacheLimits } from "../functions/cache.js";
 import { stepDefaults, type TaskDefinition } from "../functions/definitions.js";
-import { noteTaskWorker } from "../functions/direct-calls.js";
-import { checkNamedImports } from "../functions/globals/named-imports.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import { SETTINGS } from "../machine/types.js";
 import { checkOptions } from "../options.js";
@@ -161,7 +159,6 @@ export class Worker {
    */
   task(definition: TaskDefinition, owner?: Address): this {
     const { name, schedule } = definition;
-    checkNamedImports();
     this.pool.functions.definitions.set(name, definition);
     this.sources.add(definition.contract?.body ?? definition.body, this.task);
     for (const step of definition.registry.steps.values()) {
@@ -225,7 +222,6 @@ export class Worker {
     const releases = ownsProcess ? [this.stopOnSignals()] : [];
     if (this.isGuarded ?? ownsProcess) releases.push(guardProcess(() => pool.attempts.size > 0));
     if (this.capturesLogs) releases.push(captureConsole());
-    if (pool.functions.definitions.size > 0) releases.push(noteTaskWorker(this));
     const greet = (queues: string[]) =>
       console.error(`standfast: worker ${pool.id} is serving ${queues.join(", ")}`);
     try {

@@ -1,18 +1,17 @@
-// A pool that runs a task's callback from outside must not make its calls unrecorded.
+// Calls without the context of a task: those of the host, and those that a pool makes for a task.
 
 import { AsyncResource } from "node:async_hooks";
 import OpenAI from "openai";
 import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { durableModel, durableTools } from "../../src/ai.js";
 import { durableFetch } from "../../src/fetch.js";
-import { type App, call, directly, sleep } from "../../src/index.js";
-import { runTask } from "../../src/testing.js";
+import { type App, call, sleep } from "../../src/index.js";
 import { AgentRig, ask } from "./agent-rig.js";
 import { inputSchema } from "./agents/parts.js";
 import { scripted } from "./scripted-model.js";
 
 const rig = new AgentRig();
-const REFUSAL = "was called outside any task, in a process that runs tasks";
+const REFUSAL = "waits for a callback, so it would not be recorded";
 
 type Job = () => Promise<unknown>;
 
@@ -47,36 +46,27 @@ describe.each(Object.entries(JOBS))("a %s", (_, define) => {
     return { app, effect, add: pool(), job: await define(app, effect) };
   }
 
-  test("is refused, also while its task waits for something else", async () => {
-    const { app, effect, add, job } = await setUp();
-    const task = await rig.start(() => Promise.all([add(job), sleep("1h")]), {}, app);
-    await expect(task.result({ timeoutMs: 20_000 })).rejects.toThrow(REFUSAL);
-    expect(effect).not.toHaveBeenCalled();
-  });
-
   test("runs once if its callback is bound", async () => {
     const { app, effect, add, job } = await setUp();
     await rig.run(() => add(AsyncResource.bind(job)).then(() => sleep(1)), {}, app);
     expect(effect).toHaveBeenCalledOnce();
   });
 
-  test("needs `directly` only while a worker runs tasks", async () => {
+  test("passes through outside a task, also while a worker runs one", async () => {
     const { app, effect, job } = await setUp();
-    app.task("idle", () => null);
+    const task = await rig.start(() => sleep("1h"), {}, app);
+    await rig.suspended(task.id, "sleep-1");
     await job();
-    const stop = rig.serve(app);
-    await expect(job()).rejects.toThrow(REFUSAL);
-    await directly(job);
-    await stop();
-    await job();
-    expect(effect).toHaveBeenCalledTimes(3);
+    expect(effect).toHaveBeenCalledOnce();
   });
 });
 
-test("the test kit refuses it too", async () => {
-  const [app, add] = [rig.app(), pool()];
-  const send = app.step("send", () => "sent");
-  await expect(runTask(app.task("job", () => add(send)))).rejects.toThrow(REFUSAL);
+test("a step is refused while a task waits for the callback that calls it", async () => {
+  const [app, add, effect] = [rig.app(), pool(), vi.fn()];
+  const send = app.step("send", effect);
+  const task = await rig.start(() => add(send), {}, app);
+  await expect(task.result({ timeoutMs: 20_000 })).rejects.toThrow(REFUSAL);
+  expect(effect).not.toHaveBeenCalled();
 });
 
 test("a plain handler can call a step as a function", async () => {
