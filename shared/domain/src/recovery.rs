@@ -131,7 +131,8 @@ impl IntentId {
 pub struct LoggedEffect {
     #[serde(flatten)]
     pub id: IntentId,
-    /// The conversation, the first task of the chain, or the root of its task.
+    /// The conversation, the first task of the chain, or the root of its task. For a fork, it is
+    /// that of the original.
     pub job: TaskId,
     pub handler: String,
     pub request_sha256: String,

@@ -28,13 +28,18 @@ pub struct Job {
     /// The fork that the task is or descends from; `None` in the original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<TaskId>,
+    /// In a fork, the first task or the mailbox of the original. Unlike `ledger`, it is the same
+    /// after a restore, so the recovery log lists the effects of all copies under it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original: Option<TaskId>,
 }
 
 impl Job {
     /// Returns the job that begins with a task or mailbox. A task's ID is reused after its
     /// retention, so the time of its creation tells two jobs apart.
     pub fn of_root(root: &TaskId, created_at: Time) -> Self {
-        Self { ledger: TaskId::child(root, ["~ledger", &created_at.0.to_string()]), fork: None }
+        let ledger = TaskId::child(root, ["~ledger", &created_at.0.to_string()]);
+        Self { ledger, fork: None, original: None }
     }
 }
 

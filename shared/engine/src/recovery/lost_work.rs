@@ -303,12 +303,22 @@ impl Engine {
         if !self.core.recovery.has_lost_work() {
             return Ok(());
         }
-        let job = self.job_of(&self.view(task, &[Key::Header, Key::Meta]).await?).await?;
-        self.keep_cancelled(&job).await
+        let root = self.root_of(&self.view(task, &[Key::Header, Key::Meta]).await?).await?;
+        self.keep_cancelled(&root).await
     }
 
     /// Returns [`LoggedEffect::job`].
     pub(crate) async fn job_of(&self, view: &View) -> Result<TaskId, EngineError> {
+        let own = view.header().ok().and_then(|it| it.lineage().job.as_ref());
+        let job = own.or_else(|| view.meta().ok()?.parent.as_ref()?.job.as_ref());
+        match job.and_then(|job| job.original.clone()) {
+            Some(original) => Ok(original),
+            None => self.root_of(view).await,
+        }
+    }
+
+    /// Returns the conversation, the first task of the chain, or the root of a task.
+    async fn root_of(&self, view: &View) -> Result<TaskId, EngineError> {
         let Some(link) = view.meta().ok().and_then(|it| it.parent.as_ref()) else {
             return Ok(view
                 .header()

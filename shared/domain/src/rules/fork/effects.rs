@@ -71,7 +71,9 @@ impl Inheritance {
         let has_effects = header.effects + header.children > 0 || !header.state.is_final();
         lineage.source =
             has_effects.then(|| source.task().clone()).or(header.lineage().source.clone());
-        lineage.job = Some(Job { fork: self.blobs_of.clone(), ..job });
+        let root = header.series().unwrap_or(source.task());
+        let original = job.original.or_else(|| Some(root.clone()));
+        lineage.job = Some(Job { fork: self.blobs_of.clone(), original, ledger: job.ledger });
         Ok(())
     }
 

@@ -385,7 +385,7 @@ pub(super) fn restamp(view: &mut View, event: &Event) -> Result<(), DecideError>
 
 /// Removes a deleted task from some entries of a ledger, and those that no other task holds.
 pub fn release(view: &mut View, ledger: &TaskId, ids: &[LedgerId]) -> Result<(), DecideError> {
-    let job = &Job { ledger: ledger.clone(), fork: None };
+    let job = &Job { ledger: ledger.clone(), fork: None, original: None };
     let task = view.task().clone();
     let entries = Vec::from_iter(view.entries(job, ids.iter())?.into_iter().cloned());
     let lists = entries.iter().flat_map(|entry| &entry.listed).flat_map(|(request, position)| {

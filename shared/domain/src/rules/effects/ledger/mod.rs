@@ -19,7 +19,7 @@ use serde_json::Value;
 use self::live_run::LiveRun;
 use crate::error::DecideError;
 use crate::plan::EffectClass;
-use crate::state::ledger::{Entry, EntryStatus, LedgerId, LedgerKey};
+use crate::state::ledger::{Entry, EntryStatus, Holder, LedgerId, LedgerKey};
 use crate::state::record::{
     Definition, Effect, Key, Payload, Record, StepGroup, StepState, StepStatus, effect_key,
 };
@@ -103,22 +103,25 @@ pub(crate) fn judge<'v>(view: &'v View, new: NewEffect<'v>) -> Result<Judgement<
         Some(OwnStanding::Repeated) => return Ok(Verdict::Own { is_stale: true }.into()),
         Some(OwnStanding::Changed | OwnStanding::Spent) | None => {}
     }
-    if new.state.allowed_repeats.iter().any(|allowed| allowed == new.name) {
+    let is_decided = new.state.allowed_repeats.iter().any(|allowed| allowed == new.name);
+    if is_decided && new.is_opaque() {
         return Ok(Verdict::Send.into());
     }
 
-    let is_own_attempt = |entry: &Entry| {
-        entry.sender().is_some_and(|it| it.is(task, step) && it.round == new.state.round)
+    // A decision covers the entry that its hold showed, but none that another copy has sent since.
+    let is_this_run = |it: &Holder| it.is(task, step) && it.round == new.state.round;
+    let is_own = |entry: &Entry| match is_decided {
+        true => entry.holders.iter().any(is_this_run),
+        false => entry.sender().is_some_and(is_this_run),
     };
-    let lookup::Found { entry, mut notes } =
-        lookup::identical(view, &mut run, &request, is_own_attempt)?;
+    let lookup::Found { entry, mut notes } = lookup::identical(view, &mut run, &request, is_own)?;
     let verdict = match entry {
         Some(entry) if entry.key == key && own.is_some_and(|it| it.is_confirmed()) => {
             Verdict::Own { is_stale: true }
         }
         Some(entry) => verdict_on(view, new, entry)?,
         None if standing == Some(OwnStanding::Changed) => Verdict::Own { is_stale: true },
-        None if new.step.step_group() != StepGroup::Main => Verdict::Send,
+        None if is_decided || new.step.step_group() != StepGroup::Main => Verdict::Send,
         None => {
             let request = (!new.is_opaque()).then(|| LedgerId::of(&new.request_sha256));
             let name = new.step.effect_name_id(new.name);
