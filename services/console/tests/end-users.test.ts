@@ -68,7 +68,7 @@ test("a link can respond and reject, and says when it has expired", async () => 
   expect(errors.splice(0).map((it) => /\d{3}/.exec(it)?.[0])).toEqual(["401"]);
 });
 
-test("an approver is warned of a similar request that may have been sent", async () => {
+test("an approver is warned of an abandoned effect that may have been sent", async () => {
   onTestFinished(await startWorker(server, "refund.py"));
   const { id: task } = await post("tasks", { function: "apologize", input: { order: "A-1" } });
   const warning = page.locator("dt:text-is('Possibly sent') + dd");
@@ -76,7 +76,7 @@ test("an approver is warned of a similar request that may have been sent", async
   await warning.getByText(`${task}/`).waitFor();
   await page.goto((await post("scoped-tokens", { task, step: "refund-2" })).path);
   await says("Approval needed");
-  await warning.getByText("may have sent a similar request").waitFor();
+  await warning.getByText("An abandoned call may have sent this request").waitFor();
 });
 
 test("a task shows its tenant and published values, and sensitive ones on request", async () => {

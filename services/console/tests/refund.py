@@ -1,4 +1,4 @@
-"""A task that asks for another amount after a refund whose outcome is unknown."""
+"""A task that retries a refund whose outcome is unknown."""
 
 from standfast import App, Permanent
 
@@ -15,7 +15,7 @@ async def apologize(order: str) -> None:
     try:
         await refund(order, 10)
     except Permanent:
-        await refund.options(approval=True)(order, 11)
+        await refund.options(approval=True)(order, 10)
 
 
 app.run()

@@ -1,10 +1,10 @@
 // The dialog for forking a task.
 
-import { useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { Icon } from "../components/icon";
 import { Command, Dialog, Failure, useChange } from "../components/parts";
-import { client, type Schemas, unwrap } from "../lib/api";
+import { client, randomKey, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 import { json, option, readValue } from "../lib/text";
 import { Checkpoints } from "./rewind";
@@ -50,10 +50,13 @@ function ForkForm({ id, steps, after = NOW, onCancel }: ForkProps & { onCancel: 
   const params = { path: { id } };
   const read = () => unwrap(client.POST("/v1/tasks/{id}/forks/plan", { params, body }));
   const plan = useLive(json([id, body]), read, 5000);
+  // Without a key, the server would return an earlier fork with the same request.
+  const key = useMemo(randomKey, [json(body)]);
   const submit = (event: Event) => {
     event.preventDefault();
     void run(async () => {
-      const forked = await unwrap(client.POST("/v1/tasks/{id}/forks", { params, body }));
+      const headers = { "Idempotency-Key": key };
+      const forked = await unwrap(client.POST("/v1/tasks/{id}/forks", { params, body, headers }));
       route(`/tasks/${forked.id}`);
     });
   };
@@ -113,8 +116,6 @@ function linesOf({ kept, steps, effects, continues }: Schemas["ForkPlan"]): Line
     ["Keep", namesOf(kept)],
     ["Run", namesOf(steps)],
     ...known,
-    ...(continues
-      ? [["Warning", "this task is still active, so both will run the remaining steps"] as Line]
-      : []),
+    ...(continues ? [["Share", "side effects with this task, which is still active"] as Line] : []),
   ];
 }

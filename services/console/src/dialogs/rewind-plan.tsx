@@ -170,7 +170,7 @@ function warningLines({ signals = [], cleaned_up = [], forks = [] }: RewindPlan)
 
 /** Describes what happens to the tasks that a step has started. */
 function startedLines(tasks: Schemas["RewoundTasks"]): Line[] {
-  const { step, successor, open, choice, effects = 0, cancelled = 0, turns = 0 } = tasks;
+  const { step, successor, effects = 0, cancelled = 0, turns = 0 } = tasks;
   if (turns > 0) {
     const rerun: Line = ["Rerun", `${plural(turns, "later turn")} of the conversation`];
     const kept: Line = [
@@ -194,12 +194,6 @@ function startedLines(tasks: Schemas["RewoundTasks"]): Line[] {
     lines.push([
       "Cancelled",
       `${plural(cancelled, "task")} of ${step} (rerun only with another input, or by a rewind to ${step})`,
-    ]);
-  }
-  if (open > 0 && choice !== "stop") {
-    lines.push([
-      "Warning",
-      `The rerun can repeat the later side effects of ${plural(open, "running task")} of ${step}`,
     ]);
   }
   return lines;

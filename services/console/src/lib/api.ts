@@ -95,3 +95,9 @@ export async function entriesOf<T>(
   }
   return { entries, more: true };
 }
+
+/** Returns an idempotency key. `randomUUID` would need HTTPS. */
+export function randomKey(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+}

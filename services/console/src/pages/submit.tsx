@@ -4,7 +4,7 @@ import { useMemo, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { PageHeading } from "../components/page";
 import { Command, Failure, useChange, useTitle } from "../components/parts";
-import { client, unwrap } from "../lib/api";
+import { client, randomKey, unwrap } from "../lib/api";
 import { parseJson } from "../lib/text";
 
 const EXAMPLE = `kind: hello
@@ -74,9 +74,4 @@ async function planOf(text: string): Promise<never> {
   if (/^\s*\{/.test(text)) return parseJson(text) as never;
   const { parseYaml } = await import("../lib/yaml");
   return parseYaml(text) as never;
-}
-
-function randomKey(): string {
-  const bytes = crypto.getRandomValues(new Uint8Array(16));
-  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
