@@ -1,4 +1,4 @@
-"""A call that the code has stopped waiting for holds its repeat, although it was not cancelled."""
+"""A call that the code has stopped waiting for is not repeated, although it was not cancelled."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 import standfast as sf
 from function_harness import FunctionTest
 from harness import until
-from standfast.testing import After, TaskStuck, run_task
+from standfast.testing import After, run_task
 
 Pay = Callable[[], Awaitable[object]]
 
@@ -106,13 +106,13 @@ class LostRaces(FunctionTest):
 
         return len(run_task(job, fakes={pay: After("5s")}).effects)
 
-    def test_a_repeat_is_held_whether_or_not_the_first_call_has_ended(self) -> None:
+    def test_a_repeat_takes_the_receipt_whether_or_not_the_first_call_has_ended(self) -> None:
         timeouts = (wait_with_timeout, logging_callback, shield, gather_in_a_helper)
         for first in (*timeouts, failing_sibling, hedge):
             for delay in ("1s", "1m"):
-                held = self.assertRaisesRegex(TaskStuck, "pay-2 .*may repeat")
-                with self.subTest(first.__name__, delay=delay), held:
-                    self.count_payments(first, delay)
+                with self.subTest(first.__name__, delay=delay):
+                    # A hedge reads its second call, so the last one is a new payment.
+                    self.assertEqual(self.count_payments(first, delay), 2 if first is hedge else 1)
 
     def test_calls_that_the_code_reads_or_runs_together_are_all_sent(self) -> None:
         counts = {pool: 6, late_read: 2, late_gather: 2, progress_loop: 3, background: 2}
@@ -142,6 +142,4 @@ class LostRaces(FunctionTest):
         until("the payment", lambda: self.statuses(handle).get("pay-1") == "succeeded")
         handle.signal("again")
         self.serve(queues="front")
-        self.assertEqual(self.blocked(handle).reason, "effect_changed")
-        self.answer(handle, "pay-2", "keep")
         self.assertEqual((self.finish(handle), paid), (1, [5]))

@@ -148,6 +148,10 @@ class KitFunction(KitAttempt, RunningFunction):
         calls = self.worker.record.new_calls(self.key, sync.request)
         self.worker.offer(calls)
         self._made_calls = bool(calls)
+        if start := sync.request.get("start"):
+            # It is unaware of its slow fakes, and the server would return their claims again.
+            running = {it.key for it in self.worker.attempts}
+            start[:] = (id for id in start if (self.claim["task"], id) not in running)
         if calls and self.worker.crashes(f"before {calls[0]['step']['id']}"):
             self._crashes = True
             sync.request.pop("start", None)
