@@ -101,14 +101,12 @@ class ConversationTest(FunctionTest):
         self.assertEqual([self.reply(first), self.reply(chat.send("k", "next"))], [0, 2])
         self.assertEqual(chat.state("k"), ["pay and fail", "next"])
 
-    def test_a_turn_that_paid_before_it_was_stopped_holds_the_same_payment(self) -> None:
+    def test_a_turn_that_paid_before_it_was_stopped_passes_on_its_receipt(self) -> None:
         chat = self.define()
         self.serve()
         self.waiting(chat.send("k", "pay and wait"))
         chat.stop("k")
         again = chat.send("k", "pay")
-        self.assertEqual(self.blocked(again.task(PATIENCE_SECONDS)).reason, "effect_changed")
-        self.answer(again.task(), "pay-1", "keep")
         self.assertEqual((self.reply(again), self.paid), (2, ["refund"]))
 
     def test_a_state_that_would_be_lost_is_an_error(self) -> None:

@@ -131,7 +131,7 @@ class Deployments(FunctionTest):
                 handle.cancel()
             self.retire(new)
 
-    def test_a_stopped_turn_that_no_build_can_replay_holds_the_repeat_of_its_payment(self) -> None:
+    def test_a_stopped_turn_that_no_build_can_replay_passes_on_its_receipt(self) -> None:
         def deploy(build: str, first: str) -> Worker:
             app = App(self.server.url, self.server.token, queue=self.queue, build=build)
             self.addCleanup(app.client.close)
@@ -162,7 +162,7 @@ class Deployments(FunctionTest):
         self.assertIn("changes to the state are lost", str(self.client.stop_plan(stopped.id)))
         self.chat.stop("k")
         again = self.chat.send("k", "17").task(PATIENCE_SECONDS)
-        self.assertEqual(self.blocked(again).reason, "effect_changed")
+        self.suspended(again, "signal.go-1")
         self.assertEqual(self.refunds(), [("v1", "refund", "17")])
 
     def test_an_open_call_finishes_with_its_recorded_prompt(self) -> None:

@@ -73,7 +73,7 @@ class FailedCalls(FunctionTest):
 
         self.assert_retries_share_a_key(refund)
 
-    def test_a_step_that_fails_after_paying_holds_an_identical_call(self) -> None:
+    def test_a_step_that_fails_after_paying_passes_its_receipt_to_an_identical_call(self) -> None:
         paid: list[str] = []
 
         async def send(key: str) -> None:
@@ -90,8 +90,7 @@ class FailedCalls(FunctionTest):
                 with contextlib.suppress(sf.Permanent):
                     await pay(cents)
 
-        with self.assertRaisesRegex(TaskStuck, r"pay-3 .*\(effect_changed\): effect `pay`"):
-            run_task(job)
+        run_task(job)
         self.assertEqual(len(paid), 2)
 
     def test_a_closure_is_held_after_a_failed_one_because_it_has_no_request(self) -> None:
@@ -108,17 +107,17 @@ class FailedCalls(FunctionTest):
         self.assertRaisesRegex(TaskStuck, "refund-2 .*may repeat", run_task, job)
         self.assertEqual(self.runs, [1])
 
-    def test_a_retry_after_a_timeout_is_held_if_the_first_call_succeeds_late(self) -> None:
+    def test_a_retry_after_a_timeout_takes_the_receipt_of_a_late_success(self) -> None:
         paid: list[int] = []
 
         @self.app.step(effect="idempotent", queue="bank")
         async def pay(cents: int) -> None:
             paid.append(cents)
 
-        self.assert_late_success_holds_retry(pay, "pay-2 .*may repeat")
+        self.retry_after_late_success(pay, in_kit=True)
         self.assertEqual(paid, [5])
 
-    def test_an_undeclared_effect_that_succeeds_late_holds_its_retry(self) -> None:
+    def test_an_undeclared_effect_that_succeeds_late_is_not_repeated(self) -> None:
         keys: list[str] = []
 
         async def send(key: str) -> None:
@@ -128,12 +127,10 @@ class FailedCalls(FunctionTest):
         async def pay(cents: int) -> None:
             await sf.current_attempt().effect("pay", "irreversible", cents, send)
 
-        self.assert_late_success_holds_retry(pay, None)
+        self.retry_after_late_success(pay, in_kit=False)
         self.assertEqual(len(keys), 1)
 
-    def assert_late_success_holds_retry(
-        self, pay: sf.Step[[int], Any], kit_error: str | None
-    ) -> None:
+    def retry_after_late_success(self, pay: sf.Step[[int], Any], *, in_kit: bool) -> None:
         @self.app.task
         async def job() -> None:
             first = asyncio.ensure_future(pay(5))
@@ -141,9 +138,9 @@ class FailedCalls(FunctionTest):
             first.cancel()
             await pay(5)
 
-        if kit_error:  # A fake would replace the code that sends an undeclared effect.
-            with self.assertRaisesRegex(TaskStuck, kit_error):
-                run_task(job, fakes={pay: After("5s")}, signals={"timeout": [After("1s")]})
+        if in_kit:  # A fake would replace the code that sends an undeclared effect.
+            run = run_task(job, fakes={pay: After("5s")}, signals={"timeout": [After("1s")]})
+            self.assertEqual(len(run.effects), 1)
         # Both calls settle while the function has no worker.
         worker, handle = self.serve(queues="front"), job.options(queue="front").start()
         self.suspended(handle, "signal.timeout-1")
@@ -152,6 +149,4 @@ class FailedCalls(FunctionTest):
         self.serve(queues="bank")
         until("the payment", lambda: self.statuses(handle).get("pay-1") == "succeeded")
         self.serve(queues="front")
-        self.assertEqual(self.blocked(handle).reason, "effect_changed")
-        self.answer(handle, "pay-2", "keep")
         self.finish(handle)

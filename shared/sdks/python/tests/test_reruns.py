@@ -7,7 +7,7 @@ from typing import Any
 import standfast as sf
 from function_harness import FunctionTest
 from harness import PATIENCE_SECONDS, ServerTest, until
-from standfast import ApiError, Attempt, TaskHandle
+from standfast import Attempt
 
 
 class DetachedTasks(FunctionTest):
@@ -51,14 +51,20 @@ class DetachedTasks(FunctionTest):
         until("the limit", lambda: "limit" in reasons() or len(self.runs) > 1)
         self.assertEqual(self.runs, ["detached"])
 
-    def test_a_call_is_not_kept_or_adopted_while_its_detached_task_runs(self) -> None:
+    def test_a_kept_call_and_its_detached_task_share_a_payment(self) -> None:
         started: list[str] = []
+        paid: list[int] = []
         order = 1
+
+        @self.app.step(effect="irreversible")
+        async def pay(cents: int) -> None:
+            paid.append(cents)
 
         @self.app.task
         async def pay_later() -> None:
             started.append(sf.current_attempt().task)
             await sf.wait_for_signal("pay")
+            await pay(5)
 
         @self.app.task
         async def prepare(order: int) -> None:
@@ -68,29 +74,29 @@ class DetachedTasks(FunctionTest):
         async def job() -> None:
             await prepare(order)
             await sf.wait_for_signal("end")
+            await pay(5)
 
         worker, handle = self.serve(), job.start()
         self.suspended(handle, "signal.end-1")
         detached = self.client.task(until("the detached task", lambda: started)[0])
-        with self.assertRaisesRegex(ApiError, detached.id):
-            self.rewind(handle, "prepare-1", tasks={"prepare-1": "adopt"})
+        self.rewind(handle, "prepare-1", tasks={"prepare-1": "adopt"})
+        self.suspended(handle, "signal.end-1")
 
         self.retire(worker)
         order = 2
         self.serve()
         handle.signal("end")
-        with self.assertRaisesRegex(ApiError, detached.id):
-            self.answer(handle, "main", "keep")
-        detached.signal("pay")
-        self.finish(detached)
         self.answer(handle, "main", "keep")
         self.finish(handle)
+        detached.signal("pay")
+        self.finish(detached)
+        self.assertEqual((started[-1], paid), (detached.id, [5]))
 
 
 class Branches(ServerTest):
     """A planned step takes the receipt of an added one, which then returns with a new ID."""
 
-    def test_the_added_step_is_held_after_a_rewind_and_in_a_fork(self) -> None:
+    def test_each_receipt_is_taken_once_after_a_rewind_and_in_a_fork(self) -> None:
         sent: list[str] = []
         added: list[str] = []
 
@@ -102,14 +108,6 @@ class Branches(ServerTest):
             added.append(f"pay{len(added)}")
             attempt.add_step({"id": added[-1], "uses": "pay", "with": {"is_added": True}})
 
-        def keep(handle: TaskHandle[Any], step: str) -> None:
-            def is_held() -> bool:
-                self.assertEqual(len(sent), 1)
-                return any(it["hold"].get("step") == step for it in handle.holds())
-
-            until(f"a hold on {step}", is_held)
-            self.client.answer(handle.id, "keep", step)
-
         self.work(pay, add)
         steps = [
             {"id": "planned", "uses": "pay", "with": {"is_added": False}},
@@ -120,11 +118,10 @@ class Branches(ServerTest):
 
         digest = self.client.rewind_plan(handle.id, "planned")["digest"]
         self.client.rewind(handle.id, digest, "planned")
-        keep(handle, "planned")
-        keep(handle, "pay1")
         handle.result(PATIENCE_SECONDS)
+        # The rerun makes the request twice, and the first run has made it once.
+        self.assertEqual(len(sent), 2)
 
         fork = self.client.task(self.client.fork(handle.id, "planned")["id"])
-        keep(fork, "pay2")
         fork.result(PATIENCE_SECONDS)
-        self.assertEqual(len(sent), 1)
+        self.assertEqual((added, len(sent)), (["pay0", "pay1", "pay2"], 2))

@@ -49,7 +49,7 @@ test.each(["declared", "inner"])(
   },
 );
 
-test("a step that fails after paying holds an identical call", async () => {
+test("a step that fails after paying passes its receipt to an identical call", async () => {
   const [app, paid] = [rig.app(), [] as string[]];
   const pay = app.step("pay", async (request: number, attempt) => {
     await attempt.effect({
@@ -63,14 +63,14 @@ test("a step that fails after paying holds an identical call", async () => {
   const job = app.task("paying", async () => {
     for (const cents of [5, 6, 5]) await pay(cents).catch(() => {});
   });
-  await expect(runTask(job, undefined)).rejects.toThrow(/pay-3: .*\(effect_changed\)/);
+  await runTask(job, undefined);
   rig.serve(app);
   await rig.online(job.name);
-  await expect((await job.start()).result()).rejects.toMatchObject({ reason: "effect_changed" });
+  await rig.result(await job.start());
   expect(paid).toHaveLength(4);
 });
 
-test.each(["declared", "inner"])("a late success holds a retry: %s effect", async (kind) => {
+test.each(["declared", "inner"])("a retry takes a late receipt: %s effect", async (kind) => {
   const [app, keys] = [rig.app(), [] as unknown[]];
   const [front, queue] = [`front-${kind}`, `bank-${kind}`];
   const send = (key: unknown) => keys.push(key);
@@ -103,8 +103,6 @@ test.each(["declared", "inner"])("a late success holds a retry: %s effect", asyn
   const stateOfFirst = async () => (await rig.client.step(handle.id, `late-${kind}-1`)).state;
   await until(async () => (await stateOfFirst()) === "succeeded");
   rig.serve(app, { queues: [front] });
-  await expect(handle.result()).rejects.toMatchObject({ reason: "effect_changed" });
-  await rig.answer(handle.id, `late-${kind}-2`, "keep");
   expect(await rig.result(handle)).toBe(1);
   expect(keys).toHaveLength(1);
 });

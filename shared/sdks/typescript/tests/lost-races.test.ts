@@ -1,4 +1,4 @@
-// A call that has lost a race holds its repeat, although it was not cancelled.
+// A call that has lost a race is not repeated, although it was not cancelled.
 
 import { expect, test } from "vitest";
 import { App, race, sleep, waitForSignal } from "../src/index.js";
@@ -52,23 +52,37 @@ const LOSING: Record<string, Program> = {
 };
 
 test.each(Object.keys(LOSING))(
-  "a repeat is held before and after the first ends: %s",
+  "a repeat takes the receipt before and after the first ends: %s",
   async (it) => {
+    // A hedge reads its second call, so the last one is a new payment.
+    const count = it === "hedge" ? 2 : 1;
     for (const delay of ["1s", "1m"]) {
-      await expect(countPayments(LOSING[it] as Program, delay)).rejects.toThrow(
-        /pay-2: .*\(effect_changed\)/,
-      );
+      expect(await countPayments(LOSING[it] as Program, delay)).toBe(count);
     }
   },
 );
 
-test("a repeat is held while the loser of a hand-written race is open", async () => {
+test("a repeat waits for the open loser of a hand-written race", async () => {
   const program: Program = (pay) =>
     new Promise((resolve, reject) => {
       pay().then(resolve, reject);
       sleep("1s").then(resolve);
     });
-  await expect(countPayments(program, "1s")).rejects.toThrow(/pay-2: .*\(effect_changed\)/);
+  expect(await countPayments(program, "1s")).toBe(1);
+});
+
+test("a repeat takes the receipt of the first of many child tasks that have lost", async () => {
+  const [app, paid] = [new App(), [] as number[]];
+  const pay = app.step("pay", (order: number) => paid.push(order), { effect: "irreversible" });
+  const slow = app.task("slow", ({ order }: { order: number }) =>
+    pay(order).then(() => sleep("1h")),
+  );
+  const job = app.task("job", async () => {
+    await Promise.race([...Array.from({ length: 30 }, (_, order) => slow({ order })), sleep("1m")]);
+    await pay(0);
+  });
+  await runTask(job, undefined);
+  expect(paid).toHaveLength(30);
 });
 
 const INTENDED: [string, number, Program][] = [
@@ -131,7 +145,5 @@ test("a replay on another worker finds the abandoned call", async () => {
   await until(async () => (await rig.client.step(handle.id, "pay-1")).state === "succeeded");
   await handle.signal("again");
   rig.serve(app, { queues: ["default"] });
-  await expect(handle.result()).rejects.toMatchObject({ reason: "effect_changed" });
-  await rig.answer(handle.id, "pay-2", "keep");
   expect([await rig.result(handle), paid]).toEqual([1, [5]]);
 });

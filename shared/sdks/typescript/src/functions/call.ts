@@ -9,12 +9,7 @@ import type { Step } from "../plan.js";
 import type { Execution } from "./execution.js";
 import { fingerprint } from "./identity.js";
 import type { Recording } from "./own-data/recording.js";
-import {
-  type CallKind,
-  type CallMessage,
-  type Covers,
-  type JournalEntry,
-} from "./protocol.js";
+import type { CallKind, CallMessage, Covers, JournalEntry } from "./protocol.js";
 import { orderHint, WRITER_MARK } from "./recorded.js";
 import type { Result } from "./result.js";
 import { difference, SHARED_BYTES_MIN, sizeOf } from "./sharing.js";
