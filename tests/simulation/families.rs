@@ -113,7 +113,8 @@ pub async fn check_children(
         Scope::Task(task) => Some(task.clone()),
         _ => None,
     });
-    let children: Vec<TaskId> = scopes.filter(|task| !all.contains_key(task)).collect();
+    let tasks = scopes.filter(|scope| !records::is_ledger(&snapshot.contents, scope));
+    let children: Vec<TaskId> = tasks.filter(|task| !all.contains_key(task)).collect();
     for task in children {
         let found = records::records(&snapshot.contents, &task, faults);
         faults.extend(records::invariant_faults(&task, &found));

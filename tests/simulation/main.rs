@@ -286,6 +286,7 @@ fn run_seeds(
     record_panics();
     let only = number("STANDFAST_TEST_SEED");
     let from = only.or(number("STANDFAST_TEST_SEED_FROM")).unwrap_or(1);
+    let step = number("STANDFAST_TEST_SEED_STEP").unwrap_or(1);
     let usual = length::default_or_long(planned.daily, planned.long);
     let wanted = only.map_or_else(|| number("STANDFAST_TEST_SEEDS").unwrap_or(usual), |_| 1);
     let (began, totals) = (Instant::now(), Mutex::new(Totals::default()));
@@ -294,10 +295,10 @@ fn run_seeds(
         let mut totals = totals.lock().unwrap();
         let is_covered = required.iter().all(|what| totals.counts.contains_key(what));
         let goes_on = totals.seeds < wanted || (totals.seeds < SEEDS_FOR_COVERAGE && !is_covered);
-        // A short run stops at its first failure, which is all that a mutant needs.
-        let goes_on = goes_on && (wanted > SEEDS_FOR_COVERAGE || totals.broken.is_empty());
+        // A default run stops at its first failure, which is all that a mutant needs.
+        let goes_on = goes_on && (wanted != planned.daily || totals.broken.is_empty());
         totals.seeds += u64::from(goes_on);
-        goes_on.then(|| from + totals.seeds - 1)
+        goes_on.then(|| from + (totals.seeds - 1) * step)
     };
     let work = || {
         while let Some(seed) = next_seed() {

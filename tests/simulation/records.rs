@@ -6,8 +6,11 @@ use standfast_domain::commit::{IndexScope, Scope};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::index;
 use standfast_domain::state::invariants::{self, Records};
+use standfast_domain::state::ledger::HELD_ENTRIES;
 use standfast_domain::state::record::{Header, Key, Record};
 use standfast_stores::memory::MemoryStoreContents;
+
+use crate::guarantees::journal::{items, parse, text};
 
 /// Reads a field's name.
 pub fn key_of(field: &str) -> Option<Key> {
@@ -31,6 +34,7 @@ pub fn key_of(field: &str) -> Option<Key> {
         "roots" => Key::Roots(number(second)?),
         "revision" => Key::Revision(number(second)?),
         "superseded" => Key::Superseded(number(second)?),
+        "rewound" => Key::Rewound(number(second)?),
         "inherited-effects" => Key::InheritedEffects,
         "failure" => Key::Failure(number(second)?),
         "result" => Key::Result(number(second)?),
@@ -106,6 +110,7 @@ pub fn index_faults(
             wanted.extend(entries.into_iter().map(|(index, member)| (index_scope, index, member)));
         }
     }
+    wanted.extend(held_entries(contents));
     let mut found = BTreeSet::new();
     for (index_scope, indexes) in &contents.indexes {
         if *index_scope == IndexScope::Installation {
@@ -119,6 +124,28 @@ pub fn index_faults(
     let left = found.difference(&wanted).map(|(_, i, m)| format!("left in index `{i}`: {m}"));
     let gone = wanted.difference(&found).map(|(_, i, m)| format!("missing in index `{i}`: {m}"));
     left.chain(gone).collect()
+}
+
+/// Returns true for the scope of a job's ledger, which is no task.
+pub fn is_ledger(contents: &MemoryStoreContents, scope: &TaskId) -> bool {
+    let mut fields = contents.records.get(&Scope::Task(scope.clone())).into_iter().flatten();
+    fields.all(|(field, _)| field.starts_with("ledger/"))
+}
+
+/// Returns the index members by which each holder of a ledger entry releases it.
+fn held_entries(contents: &MemoryStoreContents) -> Vec<(IndexScope, String, String)> {
+    let mut members = Vec::new();
+    for (scope, records) in &contents.records {
+        let Scope::Task(ledger) = scope else { continue };
+        for (field, stored) in records {
+            let Some(id) = field.strip_prefix("ledger/entry/") else { continue };
+            members.extend(items(&parse(&stored.bytes)["entry"]["holders"]).map(|holder| {
+                let member = [text(&holder["task"]), ledger.as_str(), id].join(index::SEPARATOR);
+                (IndexScope::Partition(ledger.partition()), HELD_ENTRIES.to_owned(), member)
+            }));
+        }
+    }
+    members
 }
 
 /// True if nothing but ended tasks, and what removes them, stands in the indexes.

@@ -103,7 +103,13 @@ table! {
 }
 
 /// Other cases that every run must reach.
-const FEATURES: [&str; 12] = [
+const FEATURES: [&str; 18] = [
+    "billing forks of an open task",
+    "billing restore lost writes",
+    "billing call repeated",
+    "billing hold effect_changed",
+    "billing paid an order several times",
+    "billing ChangedPaymentIsDecided",
     "task archived",
     "task compressed",
     "child archived",
@@ -167,12 +173,16 @@ const COMBINATIONS: &[&str] = &[
     "mail payment timed out",
     "mail payment lost a race",
     "mail child task failed after paying",
-    "mail unsaved turn had paid",
-    "mail PaymentOfStoppedTurnIsNotRepeated",
-    "mail DetachedPaymentIsNotRepeated",
-    "mail DetachedPaymentIsNotRepeatedDirectly",
     "mail payment retried in another task",
-    "mail AbandonedPaymentIsNotRepeated",
+    "mail SharedOrderIsNotRepeated",
+    "billing hundreds of detached tasks",
+    "billing rewind that keeps tasks",
+    "billing stop of an open task",
+    "billing failover lost writes",
+    "billing race cancel",
+    "billing race abandon",
+    "billing hold uncertain_effect",
+    "billing hold once_conflict",
 ];
 
 /// Returns the counters that every run must have.

@@ -348,7 +348,7 @@ fn json_of(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap().split_once(' ').unwrap().1
 }
 
-fn parse(bytes: &[u8]) -> Value {
+pub fn parse(bytes: &[u8]) -> Value {
     serde_json::from_str(json_of(bytes)).unwrap()
 }
 

@@ -1,18 +1,20 @@
 //! Combines every command and step type, and checks the product's guarantees.
 //!
 //! Users with their own tokens call the HTTP routers of the API processes. The [`journal`] records
-//! what they, the handlers and the external system observe, and the [`oracle`] checks it.
+//! what they, the handlers and the external system observe, and the [`oracle`] checks it. Some seeds
+//! run the jobs of [`billing`] instead, whose oracle counts payments.
 
 mod actions;
 mod agents;
 mod answers;
 mod app;
 mod archives;
+mod billing;
 mod client;
 pub mod coverage;
 mod function;
 mod handlers;
-mod journal;
+pub mod journal;
 pub mod lost_writes;
 mod mail;
 pub mod once;
@@ -117,7 +119,10 @@ impl Workload for Installation {
 }
 
 pub fn run_seed(seed: u64) -> SimulationResult {
-    let mut result = runner::runtime().block_on(run(seed));
+    let mut result = match billing::applies_to(seed) {
+        true => runner::runtime().block_on(billing::run(seed)),
+        false => runner::runtime().block_on(run(seed)),
+    };
     result.faults.extend(runner::take_panics());
     result
 }

@@ -1,6 +1,8 @@
 //! Sends messages to one conversation while it is stopped, rewound and closed, and checks its
 //! state.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::worker::{DETACHED_ORDER, Payments, SAME_CHILD, SAME_ORDER, serve};
@@ -23,10 +25,6 @@ fn is_turn(task: &&Task) -> bool {
 /// Returns true if the worker has failed a turn's cleanup, which it does only before saving.
 fn is_unsaved(turn: &Task) -> bool {
     turn.records("step/main~cleanup-").any(|(_, record)| record["status"] == "failed")
-}
-
-fn has_returned(turn: &Task) -> bool {
-    turn.records.get("step/save-1").is_some_and(|it| it["status"] == "succeeded")
 }
 
 pub async fn run(client: &Client) {
@@ -67,102 +65,51 @@ pub async fn run(client: &Client) {
     }
 }
 
-/// No user of this simulation answers a hold. So once a turn has ended without saving the result of
-/// its payment, the later turns of its conversation send none.
-fn check_abandoned_payments(client: &Client, messages: &[&Value], payments: &Payments) {
-    let payments = payments.borrow();
-    let has_paid = |task: &&str| payments.values().flatten().any(|key| key.starts_with(task));
-    let turns = messages.iter().filter(|it| it["status"] == "delivered");
-    let paying = Vec::from_iter(turns.map(|it| text(&it["task"])).filter(has_paid));
-    let is_abandoned = |task: &&str| {
-        let mail = client.mail();
-        let task = &mail.tasks[mail.find(task).expect("it has paid")];
-        let calls = ["step/credit-1", "step/credit-2"].map(|it| task.records.get(it));
-        calls[0].is_some() && calls.into_iter().flatten().all(|it| it["status"] != "succeeded")
-    };
-    let is_forgotten = |task: &&str| {
-        let mail = client.mail();
-        is_unsaved(&mail.tasks[mail.find(task).expect("it has paid")])
-    };
-    if paying.iter().any(is_forgotten) {
-        client.world.trace.count("mail unsaved turn had paid");
-    }
-    if let Some(first) = paying.iter().position(|it| is_abandoned(it) || is_forgotten(it)) {
-        client.require("AbandonedPaymentIsNotRepeated", first + 1 == paying.len(), &paying);
-    }
+/// Returns the shared order that a turn pays for, if it has got so far.
+fn shared_order(turn: &Task) -> Option<&'static str> {
+    let message = &turn.input["message"];
+    let has_called =
+        ["step/credit-1", "step/start-1"].iter().any(|it| turn.records.contains_key(*it));
+    let is_direct = message["pays"] == true && message["times_out"] != true;
+    let order = if is_direct { SAME_ORDER } else { DETACHED_ORDER };
+    (has_called && message["order"] == SAME_ORDER).then_some(order)
 }
 
-/// Once a turn has paid for the order and then been stopped, no later turn pays for it again.
-fn check_identical_payments(
-    client: &Client,
-    messages: &[&Value],
-    payments: &Payments,
-    order: &str,
-) {
-    let payments = payments.borrow();
-    let Some(keys) = payments.get(order) else { return };
-    let has_paid = |task: &&str| keys.iter().any(|key| key.starts_with(task));
-    let turns = messages.iter().filter(|it| it["status"] == "delivered");
-    let paying = Vec::from_iter(turns.map(|it| text(&it["task"])).filter(has_paid));
-    let was_stopped_after_paying = |task: &&str| {
-        let mail = client.mail();
-        let task = &mail.tasks[mail.find(task).expect("it has paid")];
-        let is_paid = task.records("step/credit-").any(|(_, it)| it["status"] == "succeeded");
-        is_paid && !has_returned(task)
-    };
-    if let Some(first) = paying.iter().position(was_stopped_after_paying) {
-        client.require("PaymentOfStoppedTurnIsNotRepeated", first + 1 == paying.len(), &paying);
+/// Every turn that returns pays for a shared order. One that does not leaves its payment to the
+/// next, so at most one payment is spare.
+fn check_shared_order(client: &Client, messages: &[&Value], payments: &Payments, order: &str) {
+    let (paid, mail) = (payments.borrow().get(order).map_or(0, BTreeSet::len), client.mail());
+    let turns = mail.tasks.iter().filter(is_turn).filter(|it| shared_order(it) == Some(order));
+    let is_rewound = mail.tasks.iter().any(|it| it.all("task_rewound").next().is_some());
+    let (mut returned, mut spare) = (BTreeSet::new(), false);
+    for turn in turns.clone() {
+        let has_returned = turn.events.iter().any(|it| it.step == "save-1" && it.is_success());
+        returned.extend(has_returned.then(|| text(&turn.input["message"]["id"])));
+        spare = !has_returned || (spare && is_rewound);
     }
-}
-
-/// The detached task of a stopped turn and the next one that is started do not both pay.
-fn check_detached_payments(client: &Client, messages: &[&Value], payments: &Payments) {
-    let (payments, mail) = (payments.borrow(), client.mail());
-    let Some(keys) = payments.get(DETACHED_ORDER) else { return };
-    let turns = messages.iter().filter(|it| it["status"] == "delivered");
-    let starts = Vec::from_iter(turns.filter_map(|message| {
-        let turn = mail.find(text(&message["task"]))?;
-        let task =
-            mail.tasks.iter().rfind(|it| it.parent == Some(turn) && it.detached.is_some())?;
-        let has_paid = keys.iter().any(|key| key.starts_with(&task.id));
-        Some((task.id.clone(), has_returned(&mail.tasks[turn]), has_paid))
-    }));
+    let has_paid = |turn: &&Task| {
+        let detached = mail.tasks.iter().rfind(|it| it.parent == Some(turn.index));
+        messages.iter().any(|it| it["status"] == "delivered" && it["task"] == turn.id)
+            && [Some(*turn), detached].into_iter().flatten().all(|it| it.state() == "completed")
+    };
+    let (least, most) = (turns.filter(has_paid).count(), returned.len() + usize::from(spare));
     drop(mail);
-    for pair in starts.windows(2) {
-        if let [(_, false, true), (_, _, has_paid)] = pair {
-            client.require("DetachedPaymentIsNotRepeated", !has_paid, pair);
-        }
+    if most > 0 {
+        client.require("SharedOrderIsNotRepeated", paid <= most, (order, paid, most));
+        client.require("SharedOrderIsNotOmitted", paid >= least, (order, paid, least));
     }
 }
 
-/// A turn does not repeat the payment that the detached task of a stopped turn has completed.
-fn check_direct_payments(client: &Client, messages: &[&Value], payments: &Payments) {
-    let (payments, mail) = (payments.borrow(), client.mail());
-    let Some(keys) = payments.get(DETACHED_ORDER) else { return };
-    let has_paid = |task: &Task| keys.iter().any(|key| key.starts_with(&task.id));
-    let moment = |task: &Task, kind: &str| {
-        task.events.iter().find(|it| it.kind == kind && it.step == "credit-1").map(|it| it.moment)
-    };
-    let turns = messages.iter().filter(|it| it["status"] == "delivered");
-    let (mut paid_at, mut repeats) = (None::<u64>, Vec::new());
-    for turn in turns.filter_map(|it| mail.find(text(&it["task"]))).map(|it| &mail.tasks[it]) {
-        let message = &turn.input["message"];
-        let is_direct = message["pays"] == true && message["times_out"] == true;
-        if is_direct && paid_at.zip(moment(turn, "step_ready")).is_some_and(|it| it.0 < it.1) {
-            repeats.push((turn.id.clone(), has_paid(turn)));
-        }
-        let is_started = |it: &&Task| it.parent == Some(turn.index) && it.detached.is_some();
-        let started = mail.tasks.iter().rfind(is_started);
-        let forgotten = started.filter(|it| !has_returned(turn) && has_paid(it));
-        // A task that is started again is held instead, and its turn may return.
-        if started.is_some() {
-            paid_at = forgotten.and_then(|it| moment(it, "step_succeeded"));
-        }
-    }
+/// All payments are idempotent, so only a rewind can hold one.
+fn check_holds(client: &Client) {
+    let mail = client.mail();
+    let events = || mail.tasks.iter().flat_map(|task| &task.events);
+    let rewound = events().filter(|it| it.kind == "task_rewound").map(|it| it.moment).min();
+    let holds = events().filter(|it| it.data["hold"]["reason"] == "effect_changed");
+    let holds = Vec::from_iter(holds.map(|it| it.moment));
     drop(mail);
-    for repeat in repeats {
-        client.require("DetachedPaymentIsNotRepeatedDirectly", !repeat.1, &repeat);
-    }
+    let is_called_for = holds.iter().all(|held| rewound.is_some_and(|at| at < *held));
+    client.require("HoldIsCalledFor", is_called_for, holds);
 }
 
 async fn is_idle(client: &Client) -> bool {
@@ -235,16 +182,10 @@ async fn check(client: &Client, sent: &[String], budget: u64, payments: &Payment
     }
     let current = items(&page["messages"]).filter(|it| it["number"].as_u64() > closed);
     let current = Vec::from_iter(current);
-    check_detached_payments(client, &current, payments);
-    check_direct_payments(client, &current, payments);
-    // An identical call may resend an abandoned payment under its key, which releases later ones.
-    if SHARED_ORDERS.iter().any(|it| payments.borrow().contains_key(*it)) {
-        for order in SHARED_ORDERS {
-            check_identical_payments(client, &current, payments, order);
-        }
-    } else {
-        check_abandoned_payments(client, &current, payments);
+    for order in SHARED_ORDERS {
+        check_shared_order(client, &current, payments, order);
     }
+    check_holds(client);
     let state = &client.get(&url("/state")).await["state"];
     client.require(
         "MessageIsConsumedOnce",

@@ -1,37 +1,50 @@
 //! No rewind, correction, fork or retry repeats an effect without an explicit decision.
 
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
 use super::{Check, Oracle};
 use crate::external_system::ReceivedRequest;
-use crate::guarantees::journal::{Event, Run};
+use crate::guarantees::journal::{Event, Run, Task, text};
 use crate::guarantees::plans::block;
+
+/// One block of a job, for one item of `each`, under any step name and in any round or fork.
+type Order<'a> = (&'a [u64], &'a str);
+
+fn order<'a>(task: &'a Task, step: &'a str) -> Order<'a> {
+    (&task.path, block(step))
+}
+
+/// Returns the idempotency key that the hold showed to which an answer applies.
+fn shown_key<'a>(task: &'a Task, answer: &Event) -> &'a Value {
+    let mut earlier = task.between(0, answer.moment);
+    let held = earlier.rfind(|it| it.kind == "step_held" && it.step == answer.step);
+    held.map_or(&Value::Null, |held| &held.data["hold"]["effect"]["key"])
+}
 
 impl Oracle<'_> {
     pub(super) fn check_effects(&self) {
-        for (payment, run) in self.requests("pay") {
-            // A process that was frozen just before sending cannot know that it was replaced.
-            if payment.acted.is_none() || payment.request.unaware {
-                continue;
-            }
-            // All requests with one idempotency key are one payment, made by their first sender.
-            let first = self.journal.payments_for(run.task, &run.step, &self.sent).find(|other| {
-                other.request.class.as_str() == "idempotent"
-                    && other.request.key == payment.request.key
+        for (payment, sender) in self.requests("pay") {
+            let Some(acted) = payment.acted else { continue };
+            let family = self.family(self.task(sender));
+            let earlier = self.requests("pay").filter(|(it, run)| {
+                it.acted.is_some_and(|at| at < acted)
+                    && self.family(self.task(run)) == family
+                    && !self.refunds(it).any(|refund| refund.moment < payment.moment)
             });
-            let run = first.map_or(run, |first| self.journal.sender(first));
-            let mut earlier = self.journal.payments_for(run.task, &run.step, &self.sent);
-            let Some(earlier) = earlier.rfind(|earlier| self.precedes(earlier, run)) else {
-                continue;
-            };
-            let is_decided = self.refunds(earlier).any(|refund| refund.moment < payment.moment)
-                || self.events("hold_answered").any(|(task, answer)| {
-                    (task.job, block(&answer.step)) == (self.task(run).job, block(&run.step))
-                        && self.task(run).path.starts_with(&task.path)
-                        && (earlier.moment..payment.moment).contains(&answer.moment)
-                        && self.call(answer).is_some_and(|call| call.body["answer"] == "send_also")
-                });
-            let detail = format_args!("{} repeats {}", payment.request.key, earlier.request.key);
-            let check = Check::RepeatedPaymentWasDecided;
-            self.require(check, is_decided, self.task(run), payment.moment, detail);
+            let earlier = earlier.map(|(it, _)| it).filter(|it| !self.was_ruled_out(it));
+            let (identical, changed): (Vec<_>, Vec<_>) =
+                earlier.partition(|it| it.bytes == payment.bytes);
+            if !self.was_ruled_out(payment) {
+                self.check_identical(payment, &identical);
+                self.check_changed(payment, &changed);
+            }
+        }
+        for (task, held) in self.events("step_held") {
+            if held.data["hold"]["reason"] == "effect_changed" {
+                self.check_hold(task, held);
+            }
         }
         for run in self.journal.runs.iter().filter(|run| run.handler == "refund") {
             let tasks = self.journal.ancestry(run.task);
@@ -43,30 +56,108 @@ impl Oracle<'_> {
         }
     }
 
-    /// Returns true if a run has to take an executed payment into account.
-    fn precedes(&self, payment: &ReceivedRequest, run: &Run) -> bool {
+    /// A request is executed once for each order that makes it, and once more for each `send_also`
+    /// that has shown it. Those orders can exchange their receipts.
+    fn check_identical(&self, payment: &ReceivedRequest, earlier: &[&ReceivedRequest]) {
+        let Some(last) = earlier.last() else { return };
         let sender = self.journal.sender(payment);
-        // Only an idempotent request, or one from a frozen process, may be unknown until confirmed.
-        let is_announced =
-            payment.request.class.as_str() != "idempotent" && !payment.request.unaware;
-        let known = match self.confirmation(payment) {
-            _ if payment.acted.is_none() => return false,
-            _ if is_announced => payment.moment,
-            Some(confirmation) => confirmation.moment,
-            None => return false,
+        let (task, moment) = (self.task(sender), payment.moment);
+        let is_earlier = |key: &Value| earlier.iter().any(|it| *key == it.request.key);
+        let is_declared = |run: &Run| self.definition(task, &run.step)["effect"].is_object();
+        let runs = self.journal.runs.iter().filter(|run| {
+            run.handler == "pay"
+                && run.moment < moment
+                && self.family(self.task(run)) == self.family(task)
+                && is_declared(run) == is_declared(sender)
+                && run.input["cents"] == sender.input["cents"]
+        });
+        let mut orders = BTreeSet::from_iter(runs.map(|run| order(self.task(run), &run.step)));
+        let taken = self.family_events(task, "repeat_decided", moment);
+        let taken = taken.filter(|(_, it)| is_earlier(&it.data["earlier"]["key"]));
+        orders.extend(taken.map(|(task, it)| order(task, &it.step)));
+        let decisions = self.family_events(task, "hold_answered", moment).filter(|(task, it)| {
+            it.data["answer"] == "send_also" && is_earlier(shown_key(task, it))
+        });
+        let holds = earlier.len() < orders.len() + decisions.count();
+        let detail = format_args!("{} repeats {}", payment.request.key, last.request.key);
+        self.require(Check::RepeatedPaymentWasDecided, holds, task, moment, detail);
+    }
+
+    /// Another request for an order whose payment was rewound needs a decision, unless that
+    /// payment now stands for another order.
+    fn check_changed(&self, payment: &ReceivedRequest, earlier: &[&ReceivedRequest]) {
+        // All requests with one idempotency key are one payment, made by their first sender.
+        let sender = self.journal.sender(payment);
+        let first = self.journal.payments_for(sender.task, &sender.step, &self.sent).find(|it| {
+            it.request.class.as_str() == "idempotent" && it.request.key == payment.request.key
+        });
+        let run = first.map_or(sender, |first| self.journal.sender(first));
+        let (task, own) = (self.task(run), order(self.task(run), &run.step));
+        let Some(earlier) = earlier.iter().rfind(|it| {
+            let old = self.journal.sender(it);
+            order(self.task(old), &old.step) == own
+                && it.moment < run.claimed
+                && self.is_rewound(self.task(old), it.moment, task, run.claimed)
+        }) else {
+            return;
         };
-        let (old, new) = (self.task(sender), self.task(run));
-        let Some(until) = self.shared_until(old, new) else { return false };
-        let is_left_running = old.index != new.index
-            && (self.kept_at(old).is_some_and(|rewind| rewind < known)
-                || self.kept_at(new).is_some_and(|rewind| rewind < run.claimed));
-        // The effects of child tasks are known only for as long as their tasks are retained.
-        let is_forgotten = old.parent.is_some()
-            && self
-                .journal
-                .ancestry(old.index)
-                .any(|it| it.erased.is_some_and(|at| at < run.claimed));
-        known < until.min(run.claimed) && !is_left_running && !is_forgotten
+        let since = |kind| {
+            self.family_events(task, kind, payment.moment).filter(|it| it.1.moment > earlier.moment)
+        };
+        let is_decided = since("hold_answered").any(|(held, answer)| {
+            answer.data["answer"] == "send_also"
+                && (*shown_key(held, answer) == earlier.request.key
+                    || (block(&answer.step) == own.1 && task.path.starts_with(&held.path)))
+        });
+        let is_taken = since("repeat_decided").any(|(taker, it)| {
+            it.data["earlier"]["key"] == earlier.request.key && order(taker, &it.step) != own
+        });
+        let detail = format_args!("{} replaces {}", payment.request.key, earlier.request.key);
+        let holds = is_decided || is_taken;
+        self.require(Check::ChangedPaymentWasDecided, holds, task, payment.moment, detail);
+    }
+
+    /// Returns true if an operator or a check has truthfully said that a payment had not happened,
+    /// while its process was frozen just before sending it. That is a decision to send it again.
+    fn was_ruled_out(&self, payment: &ReceivedRequest) -> bool {
+        let (sender, until) = (self.journal.sender(payment), payment.acted.unwrap_or(u64::MAX));
+        let task = self.task(sender);
+        payment.request.unaware
+            && task.between(sender.claimed, until).any(|it| {
+                it.kind == "effect_not_landed"
+                    && it.step == sender.step
+                    && ["answered", "checked"].contains(&text(&it.data["how"]))
+            })
+    }
+
+    /// A hold shows a payment without a usable receipt, or another request that a rerun replaces.
+    fn check_hold(&self, task: &Task, held: &Event) {
+        let any = |kind| self.family_events(task, kind, held.moment).next().is_some();
+        let (effect, app) = (&held.data["hold"]["effect"], &self.journal.app);
+        let mut confirmed = self.requests("pay").filter(|(it, run)| {
+            effect["key"] == it.request.key
+                && self.family(self.task(run)) == self.family(task)
+                && self.task(run).erased.is_none_or(|at| at > held.moment)
+                && self.confirmation(it).is_some_and(|it| it.moment < held.moment)
+        });
+        // Only the application renames its handlers.
+        let is_confirmed = confirmed.next().is_some()
+            || app.payments.iter().any(|payment| {
+                let attempt = &app.attempts[payment.attempt];
+                effect["key"] == payment.key
+                    && attempt.succeeded.is_some_and(|at| at < held.moment)
+                    && attempt.claim["handler"].as_str() == held.step.split('-').next()
+            });
+        let mut answers = self.family_events(task, "hold_answered", held.moment);
+        let is_manual =
+            answers.any(|(_, it)| it.data["answer"] == "respond" && it.step.contains("pay"));
+        let reruns = ["task_rewound", "round_opened", "task_forked", "children_restarted"];
+        let changes = ["input_modified", "task_amended", "journal_changed"];
+        let holds = match effect["requests"]["earlier"] == effect["requests"]["new"] {
+            true => !is_confirmed,
+            false => reruns.into_iter().chain(changes).any(any),
+        };
+        self.require(Check::HoldIsCalledFor, holds || is_manual, task, held.moment, effect);
     }
 
     /// Returns the event that stored a payment's receipt.
@@ -78,15 +169,11 @@ impl Oracle<'_> {
         })
     }
 
-    /// Returns the runs that undo a payment. If its sender never learned the outcome, they belong
-    /// to the task that has replaced it.
+    /// Returns the runs that undo a payment.
     pub(super) fn refunds(&self, payment: &ReceivedRequest) -> impl Iterator<Item = &Run> {
-        let root = |run: &Run| self.journal.root(run.task).index;
-        let sender = self.journal.sender(payment);
+        let family = |run: &Run| self.family(self.task(run));
+        let own = family(self.journal.sender(payment));
         let runs = self.journal.runs.iter().filter(|run| run.input["key"] == payment.request.key);
-        runs.filter(move |run| {
-            run.task == sender.task
-                || (root(run) == root(sender) && self.confirmation(payment).is_none())
-        })
+        runs.filter(move |run| family(run) == own)
     }
 }

@@ -38,7 +38,7 @@ impl Oracle<'_> {
                 self.check_approvers_of(payment);
             }
             for earlier in earlier.filter(|it| it.request["order"] == payment.request["order"]) {
-                if self.is_known(earlier, payment) && !self.is_refunded(earlier, payment) {
+                if self.is_repeat(earlier, payment) && !self.is_refunded(earlier, payment) {
                     let holds = self.is_decided(earlier, payment);
                     let detail = format_args!("{} repeats {}", payment.key, earlier.key);
                     self.require(Check::OrderIsPaidOnce, holds, task, payment.moment, detail);
@@ -101,25 +101,16 @@ impl Oracle<'_> {
         is_fenced && !duplicate.is_executed && attempt.succeeded.is_none()
     }
 
-    /// Returns true if the sender of a payment has to take an earlier one into account.
-    fn is_known(&self, earlier: &Payment, later: &Payment) -> bool {
-        let ((_, old), (_, new)) = (self.payer(earlier), self.payer(later));
-        let is_left_running = |payment: &Payment| {
-            self.kept_at(self.payer(payment).1).is_some_and(|rewind| rewind < payment.moment)
-        };
-        // An idempotent step that had not succeeded is among those that a fork runs too.
-        let is_shared = |until: u64| {
-            let app = &self.journal.app;
-            let mut requests = app.payments.iter().filter(|it| it.key == earlier.key);
-            match app.releases[0].class {
-                "idempotent" if until < u64::MAX => {
-                    requests.any(|it| self.payer(it).0.succeeded.is_some_and(|at| at < until))
-                }
-                _ => earlier.moment < until,
-            }
-        };
-        self.shared_until(old, new).is_some_and(is_shared)
-            && (old.index == new.index || !(is_left_running(earlier) || is_left_running(later)))
+    /// Returns true if a payment for an order repeats an earlier one: it is identical, whichever
+    /// copy of the job has sent that, or it replaces one with the same name or request.
+    fn is_repeat(&self, earlier: &Payment, later: &Payment) -> bool {
+        let ((first, old), (second, new)) = (self.payer(earlier), self.payer(later));
+        match (first.claim["handler"] == second.claim["handler"], earlier.request == later.request)
+        {
+            (true, true) => self.family(old) == self.family(new),
+            (false, false) => false,
+            _ => self.is_rewound(old, earlier.moment, new, later.moment),
+        }
     }
 
     /// Returns the answers that took effect, each with its task and call.

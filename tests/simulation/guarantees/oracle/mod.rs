@@ -49,6 +49,8 @@ checks! {
     ExpirySkipsDependents,
     FallbackRuns,
     RepeatedPaymentWasDecided,
+    ChangedPaymentWasDecided,
+    HoldIsCalledFor,
     RefundWasRequested,
     RewindRerunsListedSteps,
     RewindKeepsOtherSteps,
@@ -178,8 +180,33 @@ impl Oracle<'_> {
         self.journal.jobs[task.job].steps.get(stem(step)).unwrap_or(&Value::Null)
     }
 
-    /// Returns until when the work of `old` belongs to the past of `new`. A fork and its source
-    /// both do what was still to come when they separated, as the fork's preview says.
+    /// Returns the submitted task from which a task descends, also through forks.
+    fn family(&self, task: &Task) -> usize {
+        let origin = self.journal.origin(task);
+        let source = origin.fork_call.map(|call| self.journal.calls[call].task);
+        source.map_or(origin.index, |source| self.family(&self.journal.tasks[source]))
+    }
+
+    /// Returns the events of one type in a task's family before a moment.
+    fn family_events(
+        &self,
+        task: &Task,
+        kind: &'static str,
+        before: u64,
+    ) -> impl Iterator<Item = (&Task, &Event)> {
+        let family = self.family(task);
+        self.events(kind).filter(move |it| it.1.moment < before && self.family(it.0) == family)
+    }
+
+    /// Returns true if the work that `new` does at `now` replaces what `old` did at `then`. What
+    /// two copies do after they have separated replaces nothing, so only identical requests match.
+    fn is_rewound(&self, old: &Task, then: u64, new: &Task, now: u64) -> bool {
+        let is_copy = |task, moment| self.kept_at(task).is_some_and(|rewind| rewind < moment);
+        self.shared_until(old, new).is_some_and(|until| then < until)
+            && (old.index == new.index || !(is_copy(old, then) || is_copy(new, now)))
+    }
+
+    /// Returns until when the work of `old` belongs to the past of `new`.
     fn shared_until(&self, old: &Task, new: &Task) -> Option<u64> {
         let (mut origin, mut until) = (self.journal.origin(new), u64::MAX);
         while origin.index != self.journal.origin(old).index {
