@@ -11,7 +11,7 @@ use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::state::evolve::header_follow_up;
 use standfast_domain::state::index;
-use standfast_domain::state::record::{Gate, Header, Key, Record, StepStatus};
+use standfast_domain::state::record::{Gate, Key, Record, StepStatus};
 use standfast_domain::state::view::{FollowUp, View};
 use tokio::sync::mpsc;
 
@@ -87,7 +87,7 @@ impl Engine {
         }
         if header.state.is_final() {
             return match header.has_stale_entries {
-                true => self.clear_index_entries(task, header).await.map(|()| true),
+                true => self.clear_index_entries(task).await.map(|()| true),
                 false => Ok(false),
             };
         }
@@ -191,8 +191,17 @@ impl Engine {
     }
 
     /// Removes index entries of steps that never settled in a task that has ended.
-    async fn clear_index_entries(&self, task: &TaskId, header: &Header) -> Result<(), EngineError> {
-        for names in self.step_ids(task, header).await?.chunks(BATCH_MAX) {
+    async fn clear_index_entries(&self, task: &TaskId) -> Result<(), EngineError> {
+        // A rewind or a failover can reopen the task, which then needs its entries.
+        let (scope, field) = (Scope::Task(task.clone()), Key::Header.field());
+        let [Some(stored)] = self.load_stored(scope.clone(), [field.clone()]).await? else {
+            return Ok(());
+        };
+        let header = match Record::decode(&Key::Header, &stored.bytes) {
+            Ok(Record::Header(header)) if header.state.is_final() => header,
+            _ => return Ok(()),
+        };
+        for names in self.step_ids(task, &header).await?.chunks(BATCH_MAX) {
             let keys: Vec<Key> = names.iter().cloned().map(Key::Step).collect();
             let records = self.read(task, &keys).await?;
             let stale: Vec<IndexChange> = records
@@ -202,7 +211,10 @@ impl Engine {
                 .map(IndexChange::remove)
                 .collect();
             for part in stale.chunks(BATCH_MAX) {
-                self.change_indexes(Scope::Task(task.clone()), part.to_vec()).await?;
+                let commit = self.new_commit(scope.clone()).guard(&field, Some(stored.version));
+                if !self.commit_raw(commit.change_indexes(part.to_vec())).await? {
+                    return Ok(()); // the sweep tries again
+                }
             }
         }
         self.execute(task, Command::IndexEntriesCleared, Principal::system(), Vec::new()).await?;
