@@ -218,6 +218,11 @@ impl Entry {
 }
 
 impl Holder {
+    /// Returns true if an operator has let its step send another effect besides the entry.
+    pub(crate) fn is_decision(&self) -> bool {
+        self.generation == 0
+    }
+
     pub(crate) fn is(&self, task: &TaskId, step: &StepId) -> bool {
         self.task == *task && self.step == *step
     }

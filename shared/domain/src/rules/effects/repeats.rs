@@ -328,6 +328,11 @@ pub(crate) fn answer(
         let reused = Change::ReceiptReused { step, name, request_sha256, sent_request };
         return kept(reused.into(), own_receipt(view, id, &held.name, &own)?);
     }
+    let is_resent = entry.zip(hold.repeats.as_ref()).is_some_and(|(now, shown)| now.at != shown.at);
+    if is_resent && !is_keep {
+        // The operator has not seen this intent, so the step looks it up again.
+        return Ok(Answered::SendsAlso(Decision::unchanged(), None));
+    }
     let Some(earlier) =
         entry.map(|it| holds::describe(view, new, it)).or(hold.repeats.as_deref().cloned())
     else {

@@ -6,8 +6,8 @@ use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::Plan;
-use crate::state::ledger::{Entry, EntryStatus, Job, LedgerId};
-use crate::state::record::{Continuation, Effect, EffectStatus, Key};
+use crate::state::ledger::{Entry, Job, LedgerId};
+use crate::state::record::{Continuation, Effect, EffectStatus, Key, StepStatus};
 use crate::state::superseded::{ParentStep, ReplacedTasks, SupersededChildren};
 use crate::state::view::View;
 
@@ -159,20 +159,27 @@ impl Inheritance {
             .try_for_each(|(step, name, effect)| self.add_effect(then, &step, name, effect))
     }
 
-    /// Removes the kept effects that have since been undone, or are known not to have happened.
+    /// Removes the effects that kept steps do not account for: those that have since been undone or
+    /// are known not to have happened, and the rewound ones of steps that then had no result.
     pub fn remove_undone(&mut self, source: &View) -> Result<(), DecideError> {
         let mut kept = BTreeMap::new();
         for (step, inherited) in &self.steps {
+            let status = inherited.result.as_ref().map(|it| &it.status);
+            let has_succeeded = matches!(status, Some(StepStatus::Succeeded { .. }));
             for (name, effect) in &inherited.effects {
                 let entry = LedgerId::of_key(&effect.key(source.task(), step, name));
-                kept.insert(entry, (step.clone(), name.clone()));
+                kept.insert(entry, (step.clone(), name.clone(), has_succeeded));
             }
         }
         let entries = source.entries(&source.job()?, kept.keys())?.into_iter();
-        for entry in
-            entries.filter(|it| matches!(it.status, EntryStatus::Undone | EntryStatus::NotSent))
-        {
-            let (step, name) = &kept[&Entry::id(entry)];
+        let mut removed = Vec::from_iter(entries.filter(|it| !it.stands()).map(Entry::id));
+        for (rewound, _) in source.untaken_entries(source.rewound_scopes()?)? {
+            if kept.get(&rewound.entry).is_some_and(|(.., has_succeeded)| !has_succeeded) {
+                removed.push(rewound.entry.clone());
+                self.superseded.rewound.push(rewound);
+            }
+        }
+        for (step, name, _) in removed.iter().map(|entry| &kept[entry]) {
             let effect = self.step(step, source.task()).effects.remove(name);
             for key in effect.iter().flat_map(|effect| records_of(step, name, effect)) {
                 self.records.remove(&key);

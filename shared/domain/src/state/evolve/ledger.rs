@@ -189,7 +189,9 @@ pub(crate) fn enter(view: &mut View, job: &Job, used: EffectUse) -> Result<(), D
     let is_sender = holder.role == Role::Sent;
     let mut entry = match view.entry(job, &id)?.cloned() {
         // The key was free, so it may be used for another request.
-        Some(old) if is_sender && is_reusable(&old, &new, &holder) => {
+        Some(mut old) if is_sender && is_reusable(&old, &new, &holder) => {
+            // A decision about the earlier intent does not cover this one.
+            old.holders.iter_mut().filter(|it| it.is_decision()).for_each(|it| it.round = 0);
             Entry { holders: old.holders, uses: old.uses, listed: old.listed, ..new }
         }
         Some(mut old) => {

@@ -110,9 +110,9 @@ pub(crate) fn judge<'v>(view: &'v View, new: NewEffect<'v>) -> Result<Judgement<
 
     // A decision covers the entry that its hold showed, but none that another copy has sent since.
     let is_this_run = |it: &Holder| it.is(task, step) && it.round == new.state.round;
-    let is_own = |entry: &Entry| match is_decided {
-        true => entry.holders.iter().any(is_this_run),
-        false => entry.sender().is_some_and(is_this_run),
+    let is_own = |entry: &Entry| {
+        let mut decisions = entry.holders.iter().filter(|it| it.is_decision());
+        entry.sender().is_some_and(is_this_run) || (is_decided && decisions.any(is_this_run))
     };
     let lookup::Found { entry, mut notes } = lookup::identical(view, &mut run, &request, is_own)?;
     let verdict = match entry {
