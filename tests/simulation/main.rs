@@ -235,6 +235,8 @@ fn regression_seeds_pass() {
     let results = [
         ("a kept receipt hides an identical payment", guarantees::run_seed(253)),
         ("a deleted source appears to be damaged", guarantees::run_seed(1675)),
+        ("a decision covers a key that another task has resent", guarantees::run_seed(101)),
+        ("the loser of a race repeats its fallback after a hold", guarantees::run_seed(311)),
         ("a restore revives a cancelled task", guarantees::lost_writes::run_seed(386)),
         ("a restore repeats a payment", guarantees::lost_writes::run_seed(470)),
     ];
