@@ -6,6 +6,7 @@ use crate::canonical::digest_of;
 use crate::error::DecideError;
 use crate::plan::EffectClass;
 use crate::rules::effects::ledger::{NewEffect, Verdict, judge};
+use crate::rules::once;
 use crate::state::ledger::{EarlierEffect, EntryStatus};
 use crate::state::record::{Definition, Key, MAIN_EFFECT, is_declared};
 use crate::state::view::View;
@@ -40,6 +41,25 @@ pub struct EarlierEffects {
     pub is_repeated: bool,
     /// The key of the effect for which the ledger would delay or hold it, or that it would retry.
     pub related: Vec<String>,
+}
+
+impl EarlierEffects {
+    /// Adds the effect that any task has sent under the step's `once` key.
+    pub fn add_once(&mut self, verdict: Option<once::Verdict>) {
+        let (keys, key) = match verdict {
+            Some(once::Verdict::Receipt { key, .. }) => {
+                self.is_repeated = true;
+                (&mut self.keys, key)
+            }
+            Some(once::Verdict::Resend(key) | once::Verdict::Hold(once::Conflict { key, .. })) => {
+                (&mut self.related, key)
+            }
+            Some(once::Verdict::Acquire(_) | once::Verdict::Wait(_)) | None => return,
+        };
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
 }
 
 /// Returns the earlier effects of a step that would run with `input`.

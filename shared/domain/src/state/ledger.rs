@@ -211,9 +211,17 @@ impl Entry {
         own.max_by_key(|holder| holder.round)
     }
 
-    /// Returns true if a step of a fork, or of the original, has accounted for it after some use.
+    /// Returns the steps of a fork, or of the original, that have accounted for it after some use.
+    pub(crate) fn users_after(
+        &self,
+        number: u32,
+        fork: Option<&TaskId>,
+    ) -> impl Iterator<Item = &Holder> {
+        self.holders.iter().filter(move |it| it.number > number && it.fork.as_ref() == fork)
+    }
+
     pub(crate) fn is_used_after(&self, number: u32, fork: Option<&TaskId>) -> bool {
-        self.holders.iter().any(|holder| holder.number > number && holder.fork.as_ref() == fork)
+        self.users_after(number, fork).next().is_some()
     }
 }
 
@@ -326,7 +334,22 @@ pub struct EarlierEffect {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_resend: bool,
     #[serde(flatten)]
-    pub stored: super::upgrade::StoredOrigin,
+    pub stored: StoredOrigin,
+}
+
+/// What the holds and events of formats before 28 say about an earlier effect, and a replay needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoredOrigin {
+    /// The other task that had listed it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ledger: Option<TaskId>,
+    /// Whether it was copied from another task, so that only its key identifies it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_copied: bool,
+    /// Whether its call had taken it over from a failed one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_retry: bool,
 }
 
 /// The step of another task that has an effect.

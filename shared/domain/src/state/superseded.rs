@@ -40,6 +40,9 @@ pub struct Superseded {
     /// In the list that a new task inherits: the effects that it is expected to take.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewound: Vec<RewoundEntry>,
+    /// Added steps that a redo has left behind, with the round in which they ran.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub redone: BTreeMap<StepId, u32>,
     /// Steps that started child tasks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub children: Vec<SupersededChildren>,
@@ -91,7 +94,7 @@ pub struct ReplacedTasks {
     pub is_stopped: bool,
     /// Whether their effects are collected. The child tasks of a planned step inherit them instead.
     pub is_collected: bool,
-    /// Whether a restarted child task must find all of them, because no other task lists their effects.
+    /// Whether a restarted child task must find them all, as no other task lists their effects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_required: bool,
     /// The task that the step continued as.

@@ -36,7 +36,7 @@ use crate::time::Time;
 
 pub use self::attempt::Attempt;
 pub use self::follow_up::FollowUp;
-pub(crate) use self::ledger::{name_id, request_id};
+pub(crate) use self::ledger::{common_name, name_id, request_id};
 use self::slots::{Slot, Slots, StepRecordKind};
 pub(crate) use self::superseded::{call_digest, key_in};
 

@@ -38,7 +38,7 @@ pub struct PendingApprovalRequest {
     pub confirmed_effects: Vec<String>,
     /// Like a non-empty `confirmed_effects`, but false if their requests are known to differ.
     pub is_repeated: bool,
-    /// The keys of effects with a similar request, whose results the code has not received.
+    /// The keys of abandoned effects that the step would retry, wait for or be held for.
     pub related_effects: Vec<String>,
     /// Whether it addresses the caller, who may then see its sensitive values.
     pub is_for_caller: bool,
@@ -241,10 +241,13 @@ pub(crate) async fn own_approval_request(
     let input = input.and_then(|key| value(&key));
     let input = input.as_ref().unwrap_or(&definition.plan.with);
     let has_earlier_effects = state.effects > 0 || definition.plan.effect.is_some();
-    let earlier = match has_earlier_effects {
+    let mut earlier = match has_earlier_effects {
         true => engine.query(&base.task, |view| earlier_effects(view, definition, input)).await?,
         false => EarlierEffects::default(),
     };
+    if definition.plan.once().is_some() {
+        earlier.add_once(engine.once_verdict(&base.task, step).await?);
+    }
     let own =
         definition.plan.approval_request().map(|request| request.card.clone()).unwrap_or_default();
     let description = value(&description).unwrap_or(own);

@@ -29,8 +29,28 @@ pub(crate) fn list<'s>(
             steps.insert(step.clone());
         }
     }
-    let work = EffectsSuperseded { steps: steps.into_iter().collect(), inherited_sha256: None };
+    let work =
+        EffectsSuperseded { steps: steps.into_iter().collect(), ..EffectsSuperseded::default() };
     Ok((!work.steps.is_empty()).then_some(Change::EffectsSuperseded(work)))
+}
+
+/// Like [`list`], for a redo, which does not withdraw the steps that were added. The calls of a
+/// function that runs again stay live, because it replays them.
+pub(crate) fn list_redone<'s>(
+    view: &View,
+    rerun: impl Iterator<Item = &'s StepId> + Clone,
+    added: impl IntoIterator<Item = &'s StepId>,
+) -> Result<Option<Change>, DecideError> {
+    let mut change = list(view, rerun.clone(), added)?;
+    if let Some(Change::EffectsSuperseded(work)) = &mut change {
+        let rerun = BTreeSet::from_iter(rerun);
+        for step in work.steps.iter().filter(|step| !rerun.contains(step)) {
+            if view.definition(step)?.called_by().is_none_or(|function| !rerun.contains(function)) {
+                work.redone.push(step.clone());
+            }
+        }
+    }
+    Ok(change)
 }
 
 /// Lists the work of a call whose result now stands for another call.

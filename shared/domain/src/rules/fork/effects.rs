@@ -146,6 +146,9 @@ impl Inheritance {
     pub(super) fn keep_effects(&mut self, then: &View) -> Result<(), DecideError> {
         let mut kept = Vec::new();
         for step in self.kept_steps().filter(|it| then.step(it).is_ok_and(|it| it.effects > 0)) {
+            if then.is_redone(then.task(), step, then.step(step)?.round)? {
+                continue;
+            }
             let effects = then.effects(step)?.into_iter();
             let sent = effects.filter(|(_, effect)| effect.is_open() || effect.is_confirmed());
             kept.extend(sent.map(|(name, effect)| (step.clone(), name, effect)));
@@ -186,6 +189,16 @@ impl Inheritance {
             }
         }
         Ok(())
+    }
+
+    /// Returns the step and the entry of each effect that the new task is expected to take.
+    pub fn rewound_effects(&self, source: &View) -> Result<Vec<(StepId, Entry)>, DecideError> {
+        let steps = self.superseded.rewound.iter().map(|it| (&it.entry, &it.step));
+        let steps = BTreeMap::from_iter(steps);
+        let mut entries = source.entries(&source.job()?, steps.keys().copied())?;
+        entries.retain(|entry| entry.stands());
+        entries.sort_by_key(|entry| entry.at);
+        Ok(entries.into_iter().map(|it| (steps[&it.id()].clone(), it.clone())).collect())
     }
 
     fn add_effect(

@@ -13,6 +13,7 @@ use crate::plan::Plan;
 use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::state::hold::REWIND_ADVICE;
 use crate::state::ledger::{Entry, EntryStatus, LedgerId, RewoundEntry};
+use crate::state::record::TaskState;
 use crate::state::record::{
     CHILDREN_CHUNK, CarriedState, ChildPosition, Header, JoinStatus, Key, ParentLink, Phase,
     Record, Restart, Signals, TaskOutcome,
@@ -80,8 +81,9 @@ pub fn rewound_effects(
     if task.rewound_scope()? == task.task() {
         entries.extend(task.untaken_entries([task.task()])?.into_iter().map(|(it, _)| it));
     }
-    let call = task.definition_of(parent, step)?.map(|it| call_digest(&it.plan));
-    let call = LedgerId::of(&call);
+    // Later turns and generations never run beside the rewound one, so no call stands for them.
+    let call = task.definition_of(parent, step)?.filter(|_| replaced.successor.is_none());
+    let call = LedgerId::of(&call.map(|it| call_digest(&it.plan)));
     Ok(entries
         .into_iter()
         .map(|it| RewoundEntry { step: step.clone(), call: call.clone(), ..it })
@@ -215,6 +217,7 @@ impl ChildRestart {
 /// `earlier` is that task, or its last generation. `restart` is that of its parent.
 pub fn child_restart(
     earlier: &View,
+    is_nearest: bool,
     plan: &Plan,
     step: &StepId,
     restart: Option<&Restart>,
@@ -231,10 +234,23 @@ pub fn child_restart(
     let has_failed = matches!(header.phase, Phase::Ended { ending: TaskOutcome::Failed, .. });
     // Its cleanup or `finally` steps may have released what the finished steps had produced.
     let has_cleaned_up = !meta.finally.is_empty() || has_run_cleanup(earlier)?;
-    Ok(Some(match has_failed && !is_restarted && !has_cleaned_up {
+    // If another task has run since, the results may be outdated.
+    Ok(Some(match has_failed && is_nearest && !is_restarted && !has_cleaned_up {
         true => ChildRestart::Resume,
         false => ChildRestart::Afresh,
     }))
+}
+
+/// Returns true if a rewind must mark one of the `replaced` tasks as superseded, because it could
+/// still act, or has effects or a cancellation that the rerun must respect.
+pub fn needs_mark(header: &Header, replaced: &ReplacedTasks) -> bool {
+    let has_work = header.effects + header.children > 0
+        || header.has_superseded
+        || header.state == TaskState::Cancelled;
+    let can_act = header.lineage().chain.is_some()
+        || header.turn().is_some()
+        || (!header.state.is_final() && !header.is_child);
+    (can_act || (replaced.is_collected && has_work)) && header.lineage().superseded.is_none()
 }
 
 /// Returns true if a detached task would run beside its replacement in the tree of `root`, although
@@ -256,7 +272,11 @@ pub fn outlives_replacement(
 
 /// Returns true if an open parent still needs the detached tasks at or below a position. Without
 /// them, it could create one twice, or start a replacement that repeats their effects.
-pub fn needs_detached(parent: &View, position: &ChildPosition) -> Result<bool, DecideError> {
+pub fn needs_detached(
+    parent: &View,
+    position: &ChildPosition,
+    has_effects: bool,
+) -> Result<bool, DecideError> {
     let ChildPosition { step, index, start } = position;
     parent.require_steps([step])?;
     let state = parent.step(step)?;
@@ -265,9 +285,8 @@ pub fn needs_detached(parent: &View, position: &ChildPosition) -> Result<bool, D
     if is_open && (*index >= children.started || children.join == JoinStatus::Detaching) {
         return Ok(true);
     }
-    // The ledger has the effects of a call's replaced tasks.
     if parent.definition(step)?.call.is_some() {
-        return Ok(false);
+        return Ok(has_effects && state.is_withdrawn());
     }
     let is_replaced = parent.child_outcomes(step, *index)?.start(index % CHILDREN_CHUNK) > *start;
     Ok(children.rewound.is_some() || (is_open && is_replaced))

@@ -41,7 +41,7 @@ pub(crate) fn open_round(
     let mut changes = interrupt_attempts(view, &message, ids.clone().filter(|step| **step != by))?;
     if header.order_chunks > 1 && header.effects + header.children > 0 {
         let added = StepTree::read(view)?.descendants(ids.clone());
-        changes.extend(superseded::list(view, ids, added)?);
+        changes.extend(superseded::list_redone(view, ids, added)?);
     }
     changes.push(Change::RoundOpened { by, from: from.clone(), round, steps });
     Ok(Decision { changes, payloads: vec![(Key::Failure(round), Record::Failure(why))] })

@@ -160,7 +160,10 @@ pub(crate) fn decide(
     changes.extend(submission.inherited.iter().flat_map(|it| it.lineage_changes()));
     changes.extend(inherited_work(submission).map(|work| {
         let inherited_sha256 = Some(digest(work));
-        Change::EffectsSuperseded(EffectsSuperseded { steps: Vec::new(), inherited_sha256 })
+        Change::EffectsSuperseded(EffectsSuperseded {
+            inherited_sha256,
+            ..EffectsSuperseded::default()
+        })
     }));
     if let Some(reason) = submission.inherited.as_ref().and_then(|it| it.cancelled.clone()) {
         let (reason, mode) = (Some(reason), StopMode::Halt);

@@ -302,11 +302,14 @@ pub struct StepsRevised {
 }
 
 /// Work that later steps must not repeat without a decision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EffectsSuperseded {
     /// The steps of this task that did it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<StepId>,
+    /// Those that a redo leaves in place, although their results are no longer part of the run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub redone: Vec<StepId>,
     /// The digest of the list that a new task inherits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited_sha256: Option<String>,

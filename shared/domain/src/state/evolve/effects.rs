@@ -7,7 +7,7 @@ use crate::state::event::{Change, Event, IntentRecord, KeyReused, RepeatDecided}
 use crate::state::ledger::{EarlierEffect, Role};
 use crate::state::record::{
     Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
-    Record, UndoOf,
+    Record, StepStatus, UndoOf,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -152,7 +152,13 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
     let (at, generation) = (event.at, *generation);
     if let Some(earlier) = view.effects(step)?.get(name).filter(|_| !is_set_aside) {
         let key = earlier.key(view.task(), step, name);
-        ledger::sent_also(view, step, name, &key, Role::Replaced, at)?;
+        let request_sha256 = match &view.step(step)?.status {
+            StepStatus::Held { hold } => {
+                hold.effect.as_ref().and_then(|it| it.request_sha256.clone())
+            }
+            _ => None,
+        };
+        ledger::sent_also(view, step, name, &request_sha256.unwrap_or_default(), &key, at)?;
         if view.header()?.has_superseded {
             view.edit_step(step, |state| state.allowed_repeats.push(name.clone()))?;
         }
@@ -187,9 +193,7 @@ pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), Dec
 fn repeat_decided(view: &mut View, at: Time, event: &RepeatDecided) -> Result<(), DecideError> {
     let RepeatDecided { step, name, earlier, .. } = event;
     let Some(receipt_sha256) = &event.receipt_sha256 else {
-        let is_same = event.request_sha256 == earlier.request_sha256;
-        let role = if is_same { Role::Took } else { Role::Replaced };
-        ledger::sent_also(view, step, name, &earlier.key, role, at)?;
+        ledger::sent_also(view, step, name, &event.request_sha256, &earlier.key, at)?;
         return view.edit_step(step, |state| state.allowed_repeats.push(name.clone()));
     };
     if earlier.is_local() && event.takes_key && event.remains.is_none() && earlier.step != *step {

@@ -266,17 +266,24 @@ fn edit(view: &mut View, key: &str, edit: impl FnOnce(&mut Entry)) -> Result<(),
     put(view, &view.job()?, LedgerKey::Entry(entry.id()), LedgerRecord::Entry(entry))
 }
 
-/// Records that an operator has let a step send an effect besides the one with `key`.
+/// Records that an operator has let a step send a request besides the effect with `key`.
 pub(super) fn sent_also(
     view: &mut View,
     step: &StepId,
     name: &str,
+    request_sha256: &str,
     key: &str,
-    role: Role,
     at: Time,
 ) -> Result<(), DecideError> {
-    let holder = Holder { role, ..holder(view, step, name, 0, at)? };
-    edit(view, key, |entry| add_holder(entry, holder))
+    let definition = view.definition(step)?;
+    let input = view.step_input(definition, &*view.step(step)?)?;
+    let request = definition.request_id(view.task(), name, input, request_sha256);
+    let holder = holder(view, step, name, 0, at)?;
+    edit(view, key, |entry| {
+        let is_identical = entry.request_sha256 == request_sha256 && entry.has_request(&request);
+        let role = if is_identical { Role::Took } else { Role::Replaced };
+        add_holder(entry, Holder { role, ..holder });
+    })
 }
 
 /// Records that a step's current effect did not happen.

@@ -12,10 +12,13 @@ use crate::state::view::View;
 
 pub(super) fn listed(view: &mut View, event: &EffectsSuperseded) -> Result<(), DecideError> {
     let inherited = event.inherited_sha256.as_ref().map(|_| view.get(&Key::InheritedEffects));
-    let work = match inherited.transpose()?.flatten() {
+    let mut work = match inherited.transpose()?.flatten() {
         Some(Record::Superseded(work)) => work.clone(),
         _ => view.work_of(&event.steps)?,
     };
+    for step in &event.redone {
+        work.redone.insert(step.clone(), view.step(step)?.round);
+    }
     add(view, work)
 }
 
@@ -49,6 +52,9 @@ pub(super) fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> 
         shards.entry(shard_of(&tasks.parent.step)).or_default().replaced.push(tasks);
     }
 
+    for (step, round) in work.redone {
+        shards.entry(shard_of(&step)).or_default().redone.insert(step, round);
+    }
     for children in work.children {
         shards.entry(shard_of(&children.parent.step)).or_default().children.push(children);
     }
@@ -72,6 +78,7 @@ pub(super) fn add(view: &mut View, work: Superseded) -> Result<(), DecideError> 
                 list.cancelled.push(cancelled);
             }
             list.children.extend(new.children);
+            list.redone.extend(new.redone);
         })?;
     }
     Ok(())

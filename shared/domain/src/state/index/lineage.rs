@@ -29,7 +29,15 @@ pub(super) fn lineage_entries(task: &TaskId, header: &Header, entries: &mut Vec<
     }
     let has_failed = matches!(header.phase, Phase::Ended { ending: TaskOutcome::Failed, .. });
     if has_failed || !header.state.is_final() {
-        let needed = lineage.budgets.iter().chain(&lineage.ledgers).chain(&lineage.source);
+        // A fork can take the effects of any task of its job.
+        let job = lineage.source.as_ref().and(lineage.job.as_ref()).map(|job| &job.ledger);
+        let needed = lineage
+            .budgets
+            .iter()
+            .chain(&lineage.ledgers)
+            .chain(&lineage.reruns)
+            .chain(&lineage.source)
+            .chain(job);
         entries.extend(
             std::collections::BTreeSet::from_iter(needed)
                 .into_iter()

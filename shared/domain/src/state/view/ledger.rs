@@ -75,7 +75,7 @@ pub(crate) fn name_id(handler: &str, name: &str) -> LedgerId {
 }
 
 /// The name of a declared effect depends on its class, which a deployment can change.
-fn common_name(name: &str) -> &str {
+pub(crate) fn common_name(name: &str) -> &str {
     if is_declared(name) { MAIN_EFFECT } else { name }
 }
 

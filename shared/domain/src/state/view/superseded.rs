@@ -6,7 +6,9 @@ use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::plan::StepPlan;
 use crate::state::record::{Key, Lineage, Record};
-use crate::state::superseded::{Matched, ParentStep, SHARDS, Superseded, SupersededChildren};
+use crate::state::superseded::{
+    Matched, ParentStep, SHARDS, Superseded, SupersededChildren, shard_of,
+};
 
 /// Returns a digest of what a step calls and with which input, independent of its ID.
 pub(crate) fn call_digest(step: &StepPlan) -> String {
@@ -61,6 +63,20 @@ impl View {
             Some(Record::Superseded(listed)) => Some(listed),
             _ => None,
         })
+    }
+
+    /// Returns true if a redo has left behind a run of an added step.
+    pub(crate) fn is_redone(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        round: u32,
+    ) -> Result<bool, DecideError> {
+        if !self.header_of(task)?.is_some_and(|header| header.has_superseded) {
+            return Ok(false);
+        }
+        let shard = self.get(&self.key_of(task, Key::Superseded(shard_of(step))))?;
+        Ok(matches!(shard, Some(Record::Superseded(it)) if it.redone.get(step) == Some(&round)))
     }
 
     /// Returns true if a step has recorded effects, or has child tasks that may have.

@@ -22,6 +22,8 @@ use crate::queries::checkpoints::find_checkpoint;
 use crate::queries::records::{TaskRecords, find_task};
 use crate::runtime::creation::{prewrite_records, revoke_reservation};
 use crate::{Engine, EngineError, RequestError, retry_on_conflict};
+use standfast_domain::rules::fork::before_forks;
+use standfast_domain::state::record::Header;
 
 /// Where a fork starts and what it changes.
 pub struct ForkOptions {
@@ -105,7 +107,7 @@ async fn require_same_round(
 pub struct PreparedFork {
     pub task: TaskId,
     pub submission: Submission,
-    source: TaskId,
+    pub source: TaskId,
     /// The source's round before its records were read.
     source_round: u32,
 }
@@ -136,6 +138,7 @@ pub async fn prepare_fork(
         engine.collect_ended(&of.task).await?;
     }
     let mut origin = origin(engine, of, from.as_deref()).await?;
+    let checkpoint = engine.query(&of.task, |view| before_forks(view, origin.checkpoint)).await?;
     move_before_undone(engine, &mut origin).await?;
     let mut point = ForkPoint::read(engine, origin).await?;
 
@@ -160,7 +163,7 @@ pub async fn prepare_fork(
         // Its back end has to be able to purge it.
         submission.plan.viewers.push(of.meta.submitted_by.account());
     }
-    let new = fork_id(of, &submission.submitted_by, key.as_deref(), &sha256);
+    let new = fork_id(of, &submission.submitted_by, key.as_deref(), (&sha256, checkpoint));
     let inherited = point.inheritance(&new, &submission.plan, &submission.ceiling).await?;
     let replaced = inherited.replaced_tasks(&submission.plan);
     if let Some(gap) = engine.find_gap(&of.header.lineage().ledgers, &replaced).await? {
@@ -183,11 +186,19 @@ pub async fn prepare_fork(
     })
 }
 
-/// Derives a fork's ID from its request, so that a repeated one finds the same fork. The ID is in
-/// the partition of its source, whose ledger the fork shares.
-fn fork_id(source: &TaskRecords, by: &Principal, key: Option<&str>, sha256: &str) -> TaskId {
+/// Derives a fork's ID from its idempotency key, or else from its request and checkpoint, so that a
+/// repeated request finds the same fork. The ID is in the partition of its source, whose ledger the
+/// fork shares.
+fn fork_id(
+    source: &TaskRecords,
+    by: &Principal,
+    key: Option<&str>,
+    request: (&str, u64),
+) -> TaskId {
+    let (sha256, checkpoint) = request;
     // After a rewind, the same request forks another run.
-    let run = format!("{}/{}/{sha256}", source.header.created_at.0, source.header.round);
+    let Header { created_at, round, .. } = &source.header;
+    let run = format!("{}/{round}/{checkpoint}/{sha256}", created_at.0);
     let cause = key.map_or(["request", &run], |key| ["key", key]);
     TaskId::child(&source.task, ["~fork", &by.to_string()].into_iter().chain(cause))
 }

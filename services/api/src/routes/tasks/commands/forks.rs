@@ -8,9 +8,10 @@ use axum::response::Response;
 use serde_json::json;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::StepId;
-use standfast_domain::rules::Submission;
+use standfast_domain::plan::Plan;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::permissions::Permission;
+use standfast_domain::state::ledger::{Entry, EntryStatus};
 use standfast_engine::commands::fork::request::{
     ForkOptions, PreparedFork, fork_task, prepare_fork,
 };
@@ -40,10 +41,13 @@ pub(crate) async fn plan(
     let request = extract::json(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
     refuse_masks(&api, &records.task, &request).await?;
     let options = options(&caller, &records, request, None)?;
-    let PreparedFork { task: new, submission, .. } =
+    let PreparedFork { task: new, submission, source, .. } =
         prepare_fork(&api.submitter(&caller.identity), &records, options).await?;
     let approvals = approvals::in_fork(api.engine(), &new, &submission).await?;
-    Ok(Json(view(&records, &submission, &approvals)))
+    let none = Inheritance::default();
+    let inherited = submission.inherited.as_deref().unwrap_or(&none);
+    let effects = api.engine().query(&source, |view| inherited.rewound_effects(view)).await?;
+    Ok(Json(view(&records, &submission.plan, inherited, &approvals, effects)))
 }
 
 /// Forks a task. The same principal, key and body return the same task.
@@ -85,24 +89,26 @@ fn options(
     Ok(ForkOptions { from, input, plan, plan_dir, key, sha256 })
 }
 
-fn view(of: &TaskRecords, submission: &Submission, approvals: &[StepId]) -> ForkPlan {
-    let none = Inheritance::default();
-    let inherited = submission.inherited.as_deref().unwrap_or(&none);
-    let (mut kept, mut effects) = (Vec::new(), Vec::new());
-    let mut steps: Vec<&StepId> = submission.plan.steps.iter().map(|step| &step.id).collect();
+fn view(
+    of: &TaskRecords,
+    plan: &Plan,
+    inherited: &Inheritance,
+    approvals: &[StepId],
+    effects: Vec<(StepId, Entry)>,
+) -> ForkPlan {
+    let mut kept = Vec::new();
+    let mut steps: Vec<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
     for (step, taken) in inherited.steps() {
-        match &taken.result {
-            Some(result) => {
-                kept.push(step);
-                steps.extend(result.added.iter().map(|added| &added.definition.plan.id));
-            }
-            None => effects.extend(taken.effects.iter().map(|(name, effect)| InheritedEffect {
-                step: step.to_string(),
-                name: name.clone(),
-                uncertain: effect.is_open(),
-            })),
+        if let Some(result) = &taken.result {
+            kept.push(step);
+            steps.extend(result.added.iter().map(|added| &added.definition.plan.id));
         }
     }
+    let effects = effects.into_iter().map(|(step, entry)| InheritedEffect {
+        step: step.to_string(),
+        name: entry.holders.first().map(|it| it.name.clone()).unwrap_or_default(),
+        uncertain: entry.status == EntryStatus::Open,
+    });
     steps.retain(|step| kept.binary_search(step).is_err());
     let names = |steps: Vec<&StepId>| steps.into_iter().map(StepId::to_string).collect();
     ForkPlan {
@@ -110,7 +116,7 @@ fn view(of: &TaskRecords, submission: &Submission, approvals: &[StepId]) -> Fork
         kept: names(kept),
         steps: names(steps),
         approvals: names(approvals.iter().collect()),
-        effects,
+        effects: effects.collect(),
         continues: !of.header.state.is_final(),
     }
 }

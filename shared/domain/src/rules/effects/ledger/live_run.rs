@@ -68,7 +68,8 @@ impl<'v> Link<'v> {
         match self {
             Self::Step { task, step, round } => {
                 let state = view.state_of(task, step)?;
-                Ok(state.is_none_or(|state| state.round != round || is_discarded(state)))
+                Ok(state.is_none_or(|state| state.round != round || is_discarded(state))
+                    || view.is_redone(task, step, round)?)
             }
             Self::Task { task, .. } => Ok(has_not_returned(view, task)?
                 || view.header_of(task)?.is_some_and(|it| it.lineage().superseded.is_some())),
@@ -93,6 +94,12 @@ fn has_not_returned(view: &View, task: &TaskId) -> Result<bool, DecideError> {
 
 /// Returns true if a step has discarded or replaced a task that it had started.
 fn is_replaced(view: &View, parent: &TaskId, child: &ChildPosition) -> Result<bool, DecideError> {
+    Ok(is_rewound(view, parent, child)?
+        || view.state_of(parent, &child.step)?.is_some_and(is_discarded))
+}
+
+/// Returns true if the step that started a task has been withdrawn, or has run again.
+fn is_rewound(view: &View, parent: &TaskId, child: &ChildPosition) -> Result<bool, DecideError> {
     let chunk =
         view.key_of(parent, Key::Children(child.step.clone(), child.index / CHILDREN_CHUNK));
     let state = view.key_of(parent, Key::Step(child.step.clone()));
@@ -105,7 +112,21 @@ fn is_replaced(view: &View, parent: &TaskId, child: &ChildPosition) -> Result<bo
     let is_current = state.children.as_ref().is_some_and(|children| {
         children.rewound != Some(RewoundChildren::Again) && child.index < children.total
     });
-    Ok(is_discarded(state) || !is_current || start != child.start)
+    Ok(state.is_withdrawn()
+        || !is_current
+        || start != child.start
+        || view.is_redone(parent, &child.step, state.round)?)
+}
+
+/// Returns true for a step of a task that a rewind has left running, or of one below that.
+pub(super) fn is_in_rewound_task(view: &View, holder: &Holder) -> Result<bool, DecideError> {
+    let (task, step) = (&holder.task, &holder.step);
+    let mut path = Path::new(Link::Step { task, step, round: holder.round });
+    let links = path.complete(view)?.iter().map(|link| match link {
+        Link::Child { parent, position } => is_rewound(view, parent, position),
+        Link::Step { .. } | Link::Task { .. } => Ok(false),
+    });
+    Ok(all_of(links)?.contains(&true))
 }
 
 /// A path that is read only as far as needed.
@@ -215,11 +236,16 @@ impl<'v> LiveRun<'v> {
         })
     }
 
-    /// Returns a step of this run, other than this one, that accounts for an entry.
-    pub fn holder_of(&mut self, entry: &'v Entry) -> Result<Option<&'v Holder>, DecideError> {
+    /// Returns a step of this run, other than this one, that accounts for an entry. If the new
+    /// request `is_same` as the entry's, a decision about another one does not count.
+    pub fn holder_of(
+        &mut self,
+        entry: &'v Entry,
+        is_same: bool,
+    ) -> Result<Option<&'v Holder>, DecideError> {
         for holder in entry.holders.iter().rev() {
             let is_other = !holder.is(self.view.task(), self.step);
-            if is_other && holder.role != Role::Replaced && self.includes(holder)? {
+            if is_other && !(is_same && holder.role == Role::Replaced) && self.includes(holder)? {
                 return Ok(Some(holder));
             }
         }

@@ -1,9 +1,14 @@
 //! Finds the entry that a new effect repeats.
 
-use super::live_run::{LiveRun, all_of};
+use std::collections::BTreeMap;
+
+use super::NewEffect;
+use super::live_run::{LiveRun, all_of, is_in_rewound_task};
 use crate::error::DecideError;
-use crate::state::ledger::{Cursor, Entry, LedgerId, LedgerKey, LedgerRecord, RewoundEntry, Stamp};
-use crate::state::record::{Key, Record, StepStatus};
+use crate::state::ledger::{
+    Cursor, Entry, Job, LedgerId, LedgerKey, LedgerRecord, RewoundEntry, Role, Stamp,
+};
+use crate::state::record::{EffectClass, HANDLER_EFFECT, Key, Record, StepStatus};
 use crate::state::view::{View, call_digest};
 
 /// The number of identical entries from which a cursor is worth keeping.
@@ -36,6 +41,7 @@ pub(super) fn identical<'v>(
     view: &'v View,
     run: &mut LiveRun<'v>,
     request: &LedgerId,
+    new: NewEffect<'_>,
     is_own: impl Fn(&Entry) -> bool,
 ) -> Result<Found<'v>, DecideError> {
     let job = run.job.clone();
@@ -59,7 +65,7 @@ pub(super) fn identical<'v>(
         let entries = view.entries(&job, ids.iter())?;
         let standings = all_of(entries.iter().map(|entry| match is_own(entry) {
             true => Ok(Standing::Pending),
-            false => standing(view, run, entry, request),
+            false => standing(view, run, entry, request, new),
         }))?;
         for (entry, standing) in entries.into_iter().zip(standings) {
             pending.extend((standing != Standing::Settled).then(|| entry.id()));
@@ -97,14 +103,21 @@ fn standing<'v>(
     run: &mut LiveRun<'v>,
     entry: &'v Entry,
     request: &LedgerId,
+    new: NewEffect<'_>,
 ) -> Result<Standing, DecideError> {
     if !entry.stands() || !entry.has_request(request) {
         return Ok(Standing::Settled);
     }
-    let Some(holder) = run.holder_of(entry)? else { return Ok(Standing::Abandoned) };
+    let Some(holder) = run.holder_of(entry, entry.request_sha256 == new.request_sha256)? else {
+        return Ok(if is_inside(view, new, entry)? {
+            Standing::Pending
+        } else {
+            Standing::Abandoned
+        });
+    };
     let state = view.state_of(&holder.task, &holder.step)?;
     let has_succeeded = state.is_some_and(|it| matches!(it.status, StepStatus::Succeeded { .. }));
-    Ok(if has_succeeded && holder.overtakes.is_empty() {
+    Ok(if has_succeeded && holder.overtakes.is_empty() && holder.role != Role::Replaced {
         Standing::Settled
     } else {
         Standing::Pending
@@ -115,9 +128,11 @@ fn standing<'v>(
 pub(super) fn similar<'v>(
     view: &'v View,
     run: &mut LiveRun<'v>,
-    name: &LedgerId,
-    request: Option<&LedgerId>,
+    new: NewEffect<'_>,
 ) -> Result<Found<'v>, DecideError> {
+    let name = &new.step.effect_name_id(new.name);
+    let request = (!new.is_opaque()).then(|| LedgerId::of(&new.request_sha256));
+    let request = request.as_ref();
     let shards = RewoundEntry::shards(name, request);
     let keys = Vec::from_iter(shards.iter().flat_map(|shard| {
         let scopes = view.rewound_scopes().into_iter().flatten();
@@ -133,17 +148,20 @@ pub(super) fn similar<'v>(
         let listed = view.rewound_shard(&key)?;
         let similar = Vec::from_iter(listed.iter().filter(|it| is_similar(it)));
         view.entries(&job, similar.iter().map(|it| &it.entry))?;
-        let untaken = |it: &RewoundEntry| {
-            let entry = view.entry(&job, &it.entry).ok().flatten();
-            entry.filter(|entry| entry.stands() && !entry.is_used_after(it.uses, job.fork.as_ref()))
-        };
-        let open = similar.iter().filter_map(|it| Some((*it, untaken(it)?)));
-        let entries = all_of(open.map(|(rewound, entry)| {
-            let is_accounted = is_expected(view, run, rewound)? || run.holder_of(entry)?.is_some();
-            Ok((!is_accounted).then_some(entry))
-        }))?;
-        if similar.iter().any(|it| untaken(it).is_none()) {
-            let rest = listed.iter().filter(|it| !is_similar(it) || untaken(it).is_some());
+        let untaken = all_of(similar.iter().map(|it| untaken(view, &job, it)))?;
+        let open =
+            similar.iter().zip(untaken).filter_map(|(it, entry)| Some((&it.entry, (*it, entry?))));
+        let open = BTreeMap::from_iter(open);
+        let entries = all_of(similar.iter().filter_map(|it| open.get(&it.entry)).map(
+            |&(rewound, entry)| {
+                let is_accounted = is_expected(view, run, rewound)?
+                    || run.holder_of(entry, false)?.is_some()
+                    || is_inside(view, new, entry)?;
+                Ok((!is_accounted).then_some(entry))
+            },
+        ))?;
+        if open.len() < similar.len() {
+            let rest = listed.iter().filter(|it| !is_similar(it) || open.contains_key(&it.entry));
             found.notes.push((key, Record::Rewound(rest.cloned().collect())));
         }
         found.entry = entries.into_iter().flatten().min_by_key(|entry| entry.at);
@@ -152,6 +170,34 @@ pub(super) fn similar<'v>(
         }
     }
     Ok(found)
+}
+
+/// Returns true if a new effect stands for a whole handler, which had recorded `entry` itself. The
+/// handler must run again, and its own intent then finds the entry.
+fn is_inside(view: &View, new: NewEffect<'_>, entry: &Entry) -> Result<bool, DecideError> {
+    let Some(holder) = entry.holders.first().filter(|_| new.name == HANDLER_EFFECT) else {
+        return Ok(false);
+    };
+    if holder.name == HANDLER_EFFECT || entry.is_manual || entry.class == EffectClass::Idempotent {
+        return Ok(false);
+    }
+    let effects = view.get(&view.key_of(&holder.task, Key::Effects(holder.step.clone())))?;
+    Ok(matches!(effects, Some(Record::Effects(it)) if it.contains_key(HANDLER_EFFECT)))
+}
+
+/// Returns a rewound entry, unless the rerun has used it. A task that the rewind has left running is
+/// not part of the rerun.
+fn untaken<'v>(
+    view: &'v View,
+    job: &Job,
+    rewound: &RewoundEntry,
+) -> Result<Option<&'v Entry>, DecideError> {
+    let Some(entry) = view.entry(job, &rewound.entry)?.filter(|it| it.stands()) else {
+        return Ok(None);
+    };
+    let users = entry.users_after(rewound.uses, job.fork.as_ref());
+    let is_taken = all_of(users.map(|holder| is_in_rewound_task(view, holder)))?.contains(&false);
+    Ok((!is_taken).then_some(entry))
 }
 
 /// Returns true while the call that led to an entry is running again, unchanged. Its siblings in a

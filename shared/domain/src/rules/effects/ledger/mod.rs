@@ -23,7 +23,7 @@ use crate::state::ledger::{Entry, EntryStatus, Holder, LedgerId, LedgerKey};
 use crate::state::record::{
     Definition, Effect, Key, Payload, Record, StepGroup, StepState, StepStatus, effect_key,
 };
-use crate::state::view::View;
+use crate::state::view::{View, common_name};
 
 /// An effect that a step is about to send.
 #[derive(Clone, Copy)]
@@ -103,7 +103,8 @@ pub(crate) fn judge<'v>(view: &'v View, new: NewEffect<'v>) -> Result<Judgement<
         Some(OwnStanding::Repeated) => return Ok(Verdict::Own { is_stale: true }.into()),
         Some(OwnStanding::Changed | OwnStanding::Spent) | None => {}
     }
-    let is_decided = new.state.allowed_repeats.iter().any(|allowed| allowed == new.name);
+    let is_decided =
+        new.state.allowed_repeats.iter().any(|it| common_name(it) == common_name(new.name));
     if is_decided && new.is_opaque() {
         return Ok(Verdict::Send.into());
     }
@@ -114,7 +115,8 @@ pub(crate) fn judge<'v>(view: &'v View, new: NewEffect<'v>) -> Result<Judgement<
         let mut decisions = entry.holders.iter().filter(|it| it.is_decision());
         entry.sender().is_some_and(is_this_run) || (is_decided && decisions.any(is_this_run))
     };
-    let lookup::Found { entry, mut notes } = lookup::identical(view, &mut run, &request, is_own)?;
+    let lookup::Found { entry, mut notes } =
+        lookup::identical(view, &mut run, &request, new, is_own)?;
     let verdict = match entry {
         Some(entry) if entry.key == key && own.is_some_and(|it| it.is_confirmed()) => {
             Verdict::Own { is_stale: true }
@@ -123,9 +125,7 @@ pub(crate) fn judge<'v>(view: &'v View, new: NewEffect<'v>) -> Result<Judgement<
         None if standing == Some(OwnStanding::Changed) => Verdict::Own { is_stale: true },
         None if is_decided || new.step.step_group() != StepGroup::Main => Verdict::Send,
         None => {
-            let request = (!new.is_opaque()).then(|| LedgerId::of(&new.request_sha256));
-            let name = new.step.effect_name_id(new.name);
-            let similar = lookup::similar(view, &mut run, &name, request.as_ref())?;
+            let similar = lookup::similar(view, &mut run, new)?;
             notes.extend(similar.notes);
             similar.entry.map_or(Verdict::Send, Verdict::Hold)
         }
