@@ -259,10 +259,10 @@ async fn an_operator_cannot_send_a_second_payment_on_one_approval() {
     task.pay("pay1", 10).await;
     task.rewind(json!({ "to": "think" })).await;
     task.add("think", json!([step("pay2", &[])])).await;
-    task.pay("pay2", 10).await;
+    task.pay("pay2", 20).await;
     task.answer("own", "pay2", "send_also").await;
     task.answer("ana", "pay2", "approve").await;
-    assert_eq!(task.pay("pay2", 10).await["do"], "send");
+    assert_eq!(task.pay("pay2", 20).await["do"], "send");
     task.assert_state("completed").await;
 }
 

@@ -68,7 +68,10 @@ async fn walk(world: &TestApi, token: &str, query: &str) -> (Vec<String>, usize)
             records <= CANDIDATES * RECORDS_PER_TASK + 100,
             "{query}: page {page} reads {records} records"
         );
-        assert!(ranges <= 64 * 14 * 16, "{query}: page {page} reads {ranges} ranges");
+        assert!(
+            ranges <= 64 * HoldReason::ALL.len() * 10,
+            "{query}: page {page} reads {ranges} ranges"
+        );
         let tasks = answer["tasks"].as_array().unwrap_or_else(|| panic!("{answer}"));
         found.extend(tasks.iter().map(|task| task["id"].as_str().unwrap().to_owned()));
         match answer["next_cursor"].as_str() {

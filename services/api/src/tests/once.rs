@@ -207,14 +207,34 @@ async fn an_uncertain_idempotent_effect_is_resent_under_its_key() {
     world.submit(body).await.assert_gets(json!("r-1")).await;
 }
 
-#[tokio::test]
-async fn an_undo_frees_the_key() {
-    let world = installation().await;
+/// Sends a refund in a task that stays open and can undo it.
+async fn reversible_refund(world: &Scenario) -> Scenario {
     let mut body = plan(10, json!({ "undo": { "uses": "echo", "with": {}, "retry": 5 } }));
     let wait = json!({ "id": "wait", "uses": "timer", "with": { "for": "1h" } });
     body["steps"].as_array_mut().unwrap().push(wait);
     let first = world.submit(body).await;
     first.send_refund(json!("r-1")).await;
+    first
+}
+
+#[tokio::test]
+async fn keep_sends_nothing_once_the_earlier_effect_has_been_undone() {
+    let world = installation().await;
+    let first = reversible_refund(&world).await;
+    let second = world.refund(20).await;
+    second.assert_not_run("once_conflict").await;
+    first.ok("own", "stop", json!({ "mode": "undo" })).await;
+    first.complete(&first.claim("pay~undo-1").await, json!({})).await;
+    second.answer("own", "pay", "keep").await;
+    second.assert_not_run("once_conflict").await;
+    second.answer("own", "pay", "send_also").await;
+    second.send_refund(json!("r-2")).await;
+}
+
+#[tokio::test]
+async fn an_undo_frees_the_key() {
+    let world = installation().await;
+    let first = reversible_refund(&world).await;
     first.ok("own", "stop", json!({ "mode": "undo" })).await;
     let undo = first.claim("pay~undo-1").await;
     let second = world.refund(20).await;
@@ -332,4 +352,29 @@ async fn options_that_a_repeat_cannot_honour_are_refused() {
     }
     let missing = world.submit(plan(10, json!({ "once": "${{ args.missing }}" }))).await;
     missing.assert_not_run("failures").await;
+}
+
+#[tokio::test]
+async fn an_approver_learns_that_another_task_has_sent_the_effect() {
+    let world = installation().await;
+    let approval = json!({ "approval": {} });
+    let early = world.submit(plan(10, approval.clone())).await;
+    assert_eq!(early.question("pay").await["confirmed_effects"], Value::Null);
+    let first = world.refund(10).await;
+    first.send_refund(json!("r-1")).await;
+    let key = first.get("effects").await["effects"][0]["key"].take();
+
+    assert_eq!(early.question("pay").await["confirmed_effects"], json!([key]));
+    let inbox = early.get("/v1/inbox").await;
+    assert_eq!(inbox["items"][0]["question"]["confirmed_effects"], json!([key]), "{inbox}");
+    let why = early.get("explain").await["why"]["text"].to_string();
+    assert!(why.contains(&format!("already sent: {}", key.as_str().unwrap())), "{why}");
+    early.answer("own", "pay", "approve").await;
+    early.assert_gets(json!("r-1")).await;
+
+    let changed = world.submit(plan(20, approval)).await.question("pay").await;
+    assert_eq!(
+        [&changed["confirmed_effects"], &changed["related_effects"]],
+        [&Value::Null, &json!([key])]
+    );
 }

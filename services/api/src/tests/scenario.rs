@@ -65,10 +65,10 @@ impl Scenario {
             .await
     }
 
-    /// Requests a fork from the start, always with the same idempotency key.
-    pub async fn fork_with_key(&self) -> Value {
+    /// Requests a fork from the start, with an idempotency key.
+    pub async fn fork_with_key(&self, key: &str) -> Value {
         let token = ("authorization", self.tokens["own"].as_str());
-        let headers = [JSON, token, ("idempotency-key", "fork")];
+        let headers = [JSON, token, ("idempotency-key", key)];
         let (path, body) = (format!("/v1/tasks/{}/forks", self.task), json!({ "from": "0" }));
         self.world.send(request("POST", &path, &headers, body.to_string())).await.json()
     }

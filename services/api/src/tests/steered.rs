@@ -62,12 +62,12 @@ async fn a_decision_about_another_request_does_not_allow_the_same_one() {
     task.pay("other", 20).await;
     task.answer("own", "other", "keep").await;
     task.pay("other", 20).await;
-    assert_eq!(task.pay("pay2", 10).await["do"], "ended");
-    task.assert_state("blocked").await;
+    assert_eq!(task.pay("pay2", 10).await["do"], "kept");
+    task.assert_state("completed").await;
 }
 
 #[tokio::test]
-async fn a_step_that_existed_before_the_rewind_does_not_replace_another() {
+async fn a_decision_in_a_step_that_existed_before_the_rewind_leaves_the_receipt() {
     let task = Scenario::start(json!([step("think", &[])])).await;
     let then = |id: &str| json!([step("fee", &[]), step(id, &["fee"])]);
     task.add("think", then("pay1")).await;
@@ -78,8 +78,8 @@ async fn a_step_that_existed_before_the_rewind_does_not_replace_another() {
     task.pay("fee", 1).await;
     task.answer("own", "fee", "send_also").await;
     assert_eq!(task.pay("fee", 1).await["do"], "send");
-    assert_eq!(task.pay("pay2", 11).await["do"], "ended");
-    task.assert_state("blocked").await;
+    assert_eq!(task.pay("pay2", 10).await["do"], "kept");
+    task.assert_state("completed").await;
 }
 
 #[tokio::test]

@@ -21,20 +21,18 @@ async fn assert_held(task: &Scenario, step: &str, usd: u32) {
     assert_eq!(task.status(step).await, "effect_changed");
 }
 
-async fn assert_keeps_receipt(task: &Scenario, step: &str) {
-    assert_held(task, step, 10).await;
-    task.answer("own", step, "keep").await;
+async fn assert_takes_receipt(task: &Scenario, step: &str) {
     let instruction = task.pay(step, 10).await;
     assert_eq!(json!([instruction["do"], instruction["receipt"]]), json!(["kept", 10]));
 }
 
 #[tokio::test]
-async fn a_payment_under_a_new_id_is_previewed_and_held() {
+async fn a_payment_under_a_new_id_is_previewed_and_takes_the_receipt() {
     let task = paid().await;
     for (old, new) in [("pay1", "pay2"), ("pay2", "pay3")] {
         assert_eq!(task.rewind(json!({ "to": "think" })).await["effects"][0]["step"], old);
         task.add("think", only(new)).await;
-        assert_keeps_receipt(&task, new).await;
+        assert_takes_receipt(&task, new).await;
         task.assert_state("completed").await;
     }
 }
@@ -48,7 +46,7 @@ async fn allowing_a_different_payment_does_not_allow_the_same_one() {
     task.answer("own", "a", "send_also").await;
     assert_eq!(task.pay("a", 20).await["do"], "send");
     assert_eq!(task.pay("b", 30).await["do"], "send");
-    assert_keeps_receipt(&task, "c").await;
+    assert_takes_receipt(&task, "c").await;
     task.assert_state("completed").await;
 }
 
@@ -67,23 +65,26 @@ async fn another_handler_under_the_same_id_does_not_get_the_receipt() {
     let task = paid().await;
     task.rewind(json!({ "to": "think" })).await;
     task.add("think", json!([{ "id": "pay1", "uses": "other" }, step("pay2", &["pay1"])])).await;
+    assert_held(&task, "pay1", 10).await;
+    task.answer("own", "pay1", "send_also").await;
     assert_eq!(task.pay("pay1", 10).await["do"], "send");
-    assert_keeps_receipt(&task, "pay2").await;
+    assert_takes_receipt(&task, "pay2").await;
     task.assert_state("completed").await;
 }
 
 #[tokio::test]
-async fn a_redo_holds_a_declared_effect_under_a_new_id() {
+async fn a_redo_reuses_a_declared_effect_under_a_new_id() {
     let redo = json!({ "on_failure": { "redo": "think", "max": 1 } });
     let steps = json!([step("think", &[]), with(step("check", &["think"]), redo)]);
     let task = Scenario::start(steps).await;
     let mail = |id| json!([with(step(id, &[]), json!({ "effect": { "class": "idempotent" } }))]);
     task.add("think", mail("mail1")).await;
-    task.run("mail1", json!({ "output": "sent" })).await;
+    let first = task.run("mail1", json!({ "output": "sent" })).await;
     task.run("check", json!({ "status": "failed", "class": "permanent", "message": "no" })).await;
     task.add("think", mail("mail2")).await;
-    task.answer("own", "mail2", "keep").await;
-    assert_eq!(task.get("steps/mail2").await["output"], "sent");
+    let second = task.run("mail2", json!({ "output": "sent" })).await;
+    assert_eq!(second["effect"]["kept"], "sent");
+    assert_eq!(second["effect"]["key"], first["effect"]["key"]);
     task.claim("check").await;
 }
 
@@ -97,7 +98,7 @@ async fn a_fork_of_a_fork_knows_effects_that_the_first_fork_never_reached() {
     first.ok("own", "stop", json!({})).await;
     let second = first.fork(json!({})).await;
     second.add("think", only("pay2")).await;
-    assert_keeps_receipt(&second, "pay2").await;
+    assert_takes_receipt(&second, "pay2").await;
     assert_eq!(second.pay("fee", 1).await["do"], "kept");
     second.assert_state("completed").await;
 }
@@ -135,15 +136,13 @@ async fn an_unrelated_step_does_not_take_the_child_tasks_of_a_later_replacement(
 }
 
 #[tokio::test]
-async fn a_decision_about_a_planned_step_of_a_fork_does_not_settle_an_added_one() {
+async fn a_new_payment_of_a_planned_step_of_a_fork_does_not_settle_an_added_one() {
     let task = Scenario::start(json!([step("fee", &[]), step("think", &["fee"])])).await;
     task.run("fee", json!({})).await;
     task.add("think", only("pay1")).await;
     task.pay("pay1", 10).await;
     let fork = task.fork(json!({ "from": "0" })).await;
-    assert_eq!(fork.pay("fee", 1).await["do"], "ended");
-    fork.answer("own", "fee", "send_also").await;
-    fork.pay("fee", 1).await;
+    assert_eq!(fork.pay("fee", 1).await["do"], "send");
     fork.add("think", only("pay2")).await;
     assert_eq!(fork.pay("pay2", 11).await["do"], "ended");
 }
@@ -186,7 +185,7 @@ async fn an_unused_permission_to_send_again_ends_with_its_round() {
     assert_held(&task, "pay", 20).await;
     task.answer("own", "pay", "send_also").await;
     assert_eq!(task.rewind(json!({ "to": "pay" })).await["effects"][0]["name"], "pay");
-    assert_keeps_receipt(&task, "pay").await;
+    assert_takes_receipt(&task, "pay").await;
     task.assert_state("completed").await;
 }
 
@@ -200,7 +199,7 @@ async fn declaring_the_effect_on_the_step_changes_nothing() {
         task.rewind(json!({ "to": "think" })).await;
     }
     task.add("think", json!([with(step("pay2", &[]), declared)])).await;
-    assert_keeps_receipt(&task, "pay2").await;
+    assert_takes_receipt(&task, "pay2").await;
 }
 
 #[tokio::test]
@@ -212,19 +211,18 @@ async fn swapped_payments_keep_their_own_receipts() {
     task.pay("b", 20).await;
     task.rewind(json!({ "to": "think" })).await;
     task.add("think", json!([call("a", &[], 20), call("b", &["a"], 10)])).await;
-    assert_held(&task, "a", 20).await;
-    task.answer("own", "a", "keep").await;
+
     assert_eq!(task.pay("a", 20).await["receipt"], 20);
-    assert_keeps_receipt(&task, "b").await;
+    assert_takes_receipt(&task, "b").await;
     task.assert_state("completed").await;
 }
 
 #[tokio::test]
-async fn a_renamed_step_in_a_forked_plan_is_held() {
+async fn a_renamed_step_in_a_forked_plan_takes_the_receipt() {
     let task = Scenario::start(only("pay")).await;
     task.pay("pay", 10).await;
     let fork = task.fork(json!({ "plan": { "kind": "test", "steps": only("charge") } })).await;
-    assert_keeps_receipt(&fork, "charge").await;
+    assert_takes_receipt(&fork, "charge").await;
     fork.assert_state("completed").await;
 }
 
@@ -235,6 +233,8 @@ async fn a_step_keeps_its_result_although_another_handler_had_paid_under_its_id(
     let steps = json!([{ "id": "pay", "uses": "other" }, step("end", &["pay"])]);
     let plan = json!({ "kind": "test", "wait_for_handlers": true, "steps": steps });
     let first = task.fork(json!({ "from": "0", "plan": plan })).await;
+    assert_held(&first, "pay", 10).await;
+    first.answer("own", "pay", "send_also").await;
     assert_eq!(first.pay("pay", 10).await["do"], "send");
     let second = first.fork(json!({})).await;
     assert_eq!(second.status("pay").await, "succeeded");
@@ -272,19 +272,21 @@ async fn a_corrected_item_does_not_pay_again() {
 }
 
 #[tokio::test]
-async fn an_identical_request_of_another_step_is_not_called_different() {
-    for (usd, is_same) in [(20, true), (30, false)] {
+async fn a_step_takes_the_identical_request_of_another_and_is_held_for_a_different_one() {
+    for usd in [20, 30] {
         let task = Scenario::start(only("think")).await;
         task.add("think", json!([step("a", &[]), step("b", &["a"])])).await;
         task.pay("a", 10).await;
         task.pay("b", 20).await;
         task.rewind(json!({ "to": "think" })).await;
         task.add("think", only("a")).await;
+        if usd == 20 {
+            assert_eq!(task.pay("a", usd).await["receipt"], 20);
+            continue;
+        }
         assert_held(&task, "a", usd).await;
         let why = task.get("explain").await["why"]["text"].to_string();
-        assert_eq!(why.contains("the same request was already sent as `b`"), is_same, "{why}");
-        assert_eq!(why.contains("sends the same request again"), is_same, "{why}");
-        assert_eq!(why.contains("differs"), !is_same, "{why}");
+        assert!(why.contains("differs") && !why.contains("the same request"), "{why}");
     }
 }
 
@@ -317,7 +319,7 @@ async fn a_cancellation_lists_an_effect_once_however_often_its_receipt_is_reused
     task.pay("pay1", 10).await;
     task.rewind(json!({ "to": "think" })).await;
     task.add("think", json!([pay("pay2")])).await;
-    assert_keeps_receipt(&task, "pay2").await;
+    assert_takes_receipt(&task, "pay2").await;
     assert_eq!(stop_effects(&task.get("stop-plan?mode=undo").await, "step"), ["pay1"]);
 }
 
@@ -369,7 +371,7 @@ async fn renamed() -> Scenario {
     task.pay("pay1", 10).await;
     task.rewind(json!({ "to": "think" })).await;
     task.add("think", undoable("pay2")).await;
-    assert_keeps_receipt(&task, "pay2").await;
+    assert_takes_receipt(&task, "pay2").await;
     task
 }
 
@@ -441,7 +443,7 @@ async fn a_kept_idempotent_step_does_not_send_its_request_after_another_rewind()
 }
 
 #[tokio::test]
-async fn a_decision_about_the_payment_of_another_planned_step_does_not_cover_the_replacement() {
+async fn a_decision_under_another_planned_step_leaves_the_receipt_to_the_replacement() {
     for answer in ["send_also", "keep"] {
         let gate = json!({ "id": "gate", "uses": "signal", "needs": ["start"],
             "with": { "name": "fee" } });
@@ -459,8 +461,7 @@ async fn a_decision_about_the_payment_of_another_planned_step_does_not_cover_the
         task.answer("own", "pay_fee", answer).await;
         task.pay("pay_fee", 1).await;
         task.complete(&order, json!({ "then": [step("pay_2", &[])] })).await;
-        assert_eq!(task.pay("pay_2", 6).await["do"], "ended", "{answer}");
-        assert_eq!(task.status("pay_2").await, "effect_changed");
+        assert_eq!(task.pay("pay_2", 5).await["receipt"], 5, "{answer}");
     }
 }
 
@@ -481,8 +482,36 @@ async fn a_kept_receipt_does_not_hide_an_identical_payment() {
     task.answer("own", "a", "keep").await;
     rerun(pay("b", 20)).await;
     task.answer("own", "b", "send_also").await;
-    task.run("b", json!({ "output": 20 })).await;
+    let sent = task.run("b", json!({ "output": 20 })).await;
     rerun(pay("a", 20)).await;
-    let hold = task.get("steps/a").await["hold"].to_string();
-    assert!(hold.contains("step `b` sent the same request"), "{hold}");
+    let effect = task.claim("a").await["effect"].take();
+    assert_eq!([&effect["kept"], &effect["key"]], [&json!(20), &sent["effect"]["key"]]);
+}
+
+#[tokio::test]
+async fn a_redo_reuses_the_payments_below_the_steps_that_it_leaves_behind() {
+    let tasks = |id, run: u32| {
+        let with =
+            json!({ "plan": { "kind": "sub", "steps": only("pay") }, "input": { "run": run } });
+        json!([{ "id": id, "uses": "task", "with": with }])
+    };
+    for place in ["step", "child task", "fork"] {
+        let redo = json!({ "on_failure": { "redo": "think", "max": 1 } });
+        let steps = json!([step("think", &[]), with(step("check", &["think"]), redo)]);
+        let mut task = Scenario::start(steps).await;
+        task.add("think", only("more")).await;
+        task.add("more", if place == "child task" { tasks("sub", 1) } else { only("pay") }).await;
+        assert_eq!(task.pay("pay", 10).await["do"], "send");
+        task.run("check", json!({ "status": "failed", "class": "permanent", "message": "no" }))
+            .await;
+        task.add("think", json!([step("again", &[]), step("twin", &["again"])])).await;
+        if place == "fork" {
+            task.ok("own", "pause", json!({})).await;
+            task = task.fork(json!({})).await;
+        }
+        assert_eq!(task.pay("again", 10).await["receipt"], 10, "{place}");
+        assert_eq!(task.pay("twin", 10).await["do"], "send", "{place}");
+        task.run("check", json!({})).await;
+        task.assert_state("completed").await;
+    }
 }

@@ -5,7 +5,7 @@ use standfast_domain::rules::TimerKind;
 
 use super::failed_calls::idempotent;
 use super::turns::timeout;
-use super::{Function, call, with};
+use super::{Function, with};
 
 fn overtaking(child: &str) -> Value {
     json!({ "overtakes": [child] })
@@ -32,7 +32,7 @@ async fn a_repeat_waits_for_the_abandoned_call_and_uses_its_key_or_receipt() {
         function.end_wait("cancelled_call", TimerKind::Hold).await;
         if succeeds {
             assert!(function.task.claims_nothing().await);
-            function.task.answer("own", "again", "keep").await;
+
             assert_eq!(function.task.get("steps/again").await["output"], "credited");
         } else {
             let again = function.task.run("again", json!({})).await;
@@ -45,31 +45,32 @@ async fn a_repeat_waits_for_the_abandoned_call_and_uses_its_key_or_receipt() {
 }
 
 #[tokio::test]
-async fn a_payment_whose_result_was_not_read_holds_one_repeat() {
+async fn a_payment_whose_result_was_not_read_is_reused_once() {
     let mut function = Function::begin().await;
     function.pay("first", 5).await;
     function.abandon("first").await;
-    function.assert_payment_is_held(5).await;
-    function.task.answer("own", "pay", "keep").await;
-    assert_eq!(function.task.pay("pay", 5).await["receipt"], 5);
+    function.assert_payment_is_reused(5).await;
+
     function.abandon("first").await;
     assert_eq!(function.pay("new", 5).await["do"], "send");
     function.finish().await;
 }
 
 #[tokio::test]
-async fn a_repeat_waits_for_a_running_call_that_has_not_declared_its_effect() {
+async fn a_running_call_that_records_its_intent_after_its_repeat_does_not_send() {
     for action in ["cancel", "abandon"] {
         let mut function = Function::begin().await;
         function.call("first", json!({ "usd": 5 }), json!({}), json!({})).await;
-        function.task.claim("first").await;
+        let first = function.task.claim("first").await;
         function.task.report(&function.claim, "sync", json!({ action: ["first"] })).await;
         function.seen -= 1;
         function.call("again", json!({ "usd": 5 }), json!({}), json!({})).await;
-        let claim = function.task.claim("again").await;
+        let again = function.task.claim("again").await;
         let intent = json!({ "class": "irreversible", "request": { "usd": 5 } });
-        assert_ne!(function.task.report(&claim, "effects/pay", intent).await["do"], "send");
-        assert_eq!(function.task.status("again").await, "cancelled_call", "{action}");
+        for (claim, instruction) in [(again, "send"), (first, "ended")] {
+            let told = function.task.report(&claim, "effects/pay", intent.clone()).await;
+            assert_eq!(told["do"], instruction, "{action}");
+        }
     }
 }
 
@@ -84,25 +85,17 @@ async fn an_unanswered_request_for_approval_does_not_delay_its_repeat() {
 }
 
 #[tokio::test]
-async fn an_abandoned_child_task_delays_only_its_repeat() {
+async fn an_abandoned_child_task_that_comes_second_takes_the_receipt_of_its_repeat() {
     let mut parent = Function::begin().await;
     let mut first = parent.agent("first").await;
     parent.abandon("first").await;
-    let mut second = parent.agent("second").await;
-    parent.seen -= 1;
-    second.assert_retry_waits().await;
-    parent.credit_succeeds("other", 6).await;
-    first.credit_succeeds("credit", 5).await;
+    parent.agent("second").await.credit_succeeds("again", 5).await;
+    first.reuse_credit().await;
     first.finish().await;
-    parent.task.idle().await;
-    second.end_wait("cancelled_call", TimerKind::Hold).await;
-    assert!(second.task.claims_nothing().await);
-    second.task.answer("own", "again", "keep").await;
-    assert_eq!(second.task.get("steps/again").await["output"], "credited");
 }
 
 #[tokio::test]
-async fn a_repeat_waits_for_an_abandoned_child_task_that_has_made_the_same_call() {
+async fn a_repeat_takes_the_receipt_of_an_overtaken_child_task_as_soon_as_there_is_one() {
     for (is_in_grandchild, is_in_flight) in [(false, true), (false, false), (true, true)] {
         let mut parent = Function::begin().await;
         let mut tasks = vec![parent.agent("first").await];
@@ -118,28 +111,28 @@ async fn a_repeat_waits_for_an_abandoned_child_task_that_has_made_the_same_call(
         parent.seen -= 1;
         parent.call("again", json!({ "usd": 5 }), idempotent(), overtaking("first")).await;
         assert!(parent.task.claims_nothing().await);
-        assert_eq!(parent.task.status("again").await, "cancelled_call");
         if is_in_flight {
+            assert_eq!(parent.task.status("again").await, "cancelled_call");
             parent.task.complete(&credit, credited).await;
         }
-        for task in tasks {
-            task.finish().await;
-            task.task.idle().await;
-        }
+
         parent.end_wait("cancelled_call", TimerKind::Hold).await;
         assert!(parent.task.claims_nothing().await);
-        assert_eq!(parent.task.status("again").await, "effect_changed");
+        assert_eq!(parent.task.get("steps/again").await["output"], "credited");
+        for task in tasks {
+            task.finish().await;
+        }
     }
 }
 
 #[tokio::test]
-async fn a_call_that_a_turn_has_abandoned_holds_its_repeat_in_the_next() {
+async fn a_call_that_a_turn_has_abandoned_is_reused_in_the_next() {
     let mut turn = Function::first_turn().await;
     turn.credit_succeeds("credit", 5).await;
     turn.abandon("credit").await;
     turn.finish().await;
     let mut next = Function::turn(&turn.task).await;
-    next.assert_credit_is_held("credit", json!({})).await;
+    next.reuse_credit().await;
 
     let mut turn = Function::first_turn().await;
     let mut child = turn.agent("first").await;
@@ -147,7 +140,7 @@ async fn a_call_that_a_turn_has_abandoned_holds_its_repeat_in_the_next() {
     child.suspend().await;
     turn.abandon("first").await;
     turn.finish().await;
-    Function::turn(&turn.task).await.keep_credit().await;
+    Function::turn(&turn.task).await.reuse_credit().await;
 }
 
 #[tokio::test]
@@ -165,13 +158,14 @@ async fn a_child_task_is_not_abandoned_by_a_call_that_it_has_not_made() {
 }
 
 #[tokio::test]
-async fn a_function_replays_if_an_overtaken_child_task_has_completed_meanwhile() {
+async fn a_repeat_takes_the_receipt_of_an_overtaken_child_task_that_has_completed_meanwhile() {
     let mut parent = Function::begin().await;
-    parent.agent("first").await.finish().await;
+    let mut child = parent.agent("first").await;
+    child.credit_succeeds("credit", 5).await;
+    child.finish().await;
     parent.task.idle().await;
-    let calls = [with(call("again", 1, json!(5)), overtaking("first"))];
-    let response = parent.task.report(&parent.claim, "sync", json!({ "calls": calls })).await;
-    assert_eq!(response["status"], "ended");
-    let journal = parent.task.get("steps/main/journal").await;
-    assert_eq!(journal["open"], json!([]));
+    parent.seen -= 1;
+    parent.call("again", json!({ "usd": 5 }), idempotent(), overtaking("first")).await;
+    assert!(parent.task.claims_nothing().await);
+    assert_eq!(parent.task.get("steps/again").await["output"], "credited");
 }

@@ -148,15 +148,13 @@ async fn only_the_effects_of_a_child_count_once_the_owner_has_declared_the_reque
 }
 
 #[tokio::test]
-async fn a_wait_fails_if_its_request_was_kept_from_the_ledger_of_another_task() {
+async fn a_wait_fails_if_its_request_has_taken_the_receipt_of_another_task() {
     let mut parent = Function::begin().await;
     parent.pay("own", 1).await;
     let mut child = parent.restart().await.child("book", json!({}), "all").await;
     let path = child.callback().await;
     child.call("send", json!(path), json!({}), json!({})).await;
-    assert_eq!(child.task.pay("send", 1).await["do"], "ended");
-    child.task.answer("own", "send", "keep").await;
-    child.task.pay("send", 1).await;
+    assert_eq!(child.task.pay("send", 1).await["do"], "kept");
     child.await_reply().await;
     let wait = child.task.get("steps/callback-1.wait").await.to_string();
     assert!(wait.contains("was never sent"), "{wait}");

@@ -21,55 +21,48 @@ impl Function {
         key
     }
 
-    /// Expects a credit to be held, and completes it with the earlier receipt.
-    pub(super) async fn keep_credit(&mut self) {
-        self.assert_credit_is_held("credit", json!({})).await;
-        assert_eq!(self.task.get("steps/credit").await["hold"]["suggested"], Value::Null);
-        self.task.answer("own", "credit", "keep").await;
-        assert_eq!(self.task.get("steps/credit").await["output"], "credited");
+    pub(super) async fn reuse_credit(&mut self) {
+        self.assert_credit_is_reused("credit", 5).await;
     }
 }
 
 #[tokio::test]
-async fn each_repeat_of_a_failed_child_task_is_held_until_one_completes() {
+async fn each_repeat_of_a_failed_child_task_takes_the_receipt_until_one_completes() {
     let mut parent = Function::begin().await;
     let key = parent.call_failing_payer("first").await;
     // This one fails before it reaches the payment.
     parent.agent("second").await.fail().await;
     let mut third = parent.agent("third").await;
-    third.keep_credit().await;
+    third.reuse_credit().await;
     third.fail().await;
     let mut fourth = parent.agent("fourth").await;
-    fourth.keep_credit().await;
+    fourth.reuse_credit().await;
     fourth.finish().await;
     assert_ne!(parent.agent("fifth").await.credit_succeeds("credit", 5).await, key);
 }
 
 #[tokio::test]
-async fn the_same_request_is_held_in_the_parent_and_in_another_child_task() {
+async fn the_same_request_takes_the_receipt_in_the_parent_and_in_another_child_task() {
     let mut parent = Function::begin().await;
     parent.call_failing_payer("first").await;
-    parent.keep_credit().await;
+    parent.reuse_credit().await;
     let mut parent = Function::begin().await;
     parent.call_failing_payer("first").await;
-    parent.child("other", json!({ "attempt": 2 }), "all").await.keep_credit().await;
+    parent.child("other", json!({ "attempt": 2 }), "all").await.reuse_credit().await;
 }
 
 #[tokio::test]
-async fn another_request_is_sent_and_so_is_a_repeat_that_an_operator_allows() {
+async fn another_request_is_sent_and_so_is_a_second_repeat() {
     let mut parent = Function::begin().await;
     let key = parent.call_failing_payer("first").await;
     let mut second = parent.agent("second").await;
     assert_ne!(second.credit_succeeds("larger", 6).await, key);
-    second.assert_credit_is_held("credit", json!({})).await;
-    let why = second.task.get("explain").await["why"]["text"].to_string();
-    assert!(why.contains("was already sent as `credit`"), "{why}");
-    second.task.answer("own", "credit", "send_also").await;
-    assert_ne!(second.task.run("credit", json!({})).await["effect"]["key"], key);
+    second.reuse_credit().await;
+    assert_ne!(second.credit_succeeds("twin", 5).await, key);
 }
 
 #[tokio::test]
-async fn the_payment_of_a_completed_grandchild_is_held() {
+async fn the_payment_of_a_completed_grandchild_is_reused() {
     let mut parent = Function::begin().await;
     let mut first = parent.agent("first").await;
     let mut payer = first.child("payer", json!({ "order": 1 }), "all").await;
@@ -77,22 +70,22 @@ async fn the_payment_of_a_completed_grandchild_is_held() {
     payer.finish().await;
     first.fail().await;
     let mut second = parent.agent("second").await;
-    second.child("payer", json!({ "order": 1 }), "all").await.assert_payment_is_held(5).await;
+    second.child("payer", json!({ "order": 1 }), "all").await.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
-async fn a_child_task_that_timed_out_after_paying_holds_its_repeat() {
+async fn the_payment_of_a_child_task_that_timed_out_is_reused() {
     let mut parent = Function::begin().await;
     let mut first = parent.agent("first").await;
     first.credit_succeeds("credit", 5).await;
     first.suspend().await;
     parent.time_out("first").await;
     first.task.assert_state("cancelled").await;
-    parent.agent("second").await.keep_credit().await;
+    parent.agent("second").await.reuse_credit().await;
 }
 
 #[tokio::test]
-async fn a_completed_child_task_whose_result_was_discarded_holds_one_repeat() {
+async fn the_payment_of_a_child_task_whose_result_was_discarded_is_reused_once() {
     for action in ["cancel", "abandon"] {
         let mut parent = Function::begin().await;
         let mut first = parent.agent("first").await;
@@ -102,7 +95,7 @@ async fn a_completed_child_task_whose_result_was_discarded_holds_one_repeat() {
         let report = json!({ action: ["first"] });
         parent.task.report(&parent.claim, "sync", report.clone()).await;
         let mut second = parent.agent("second").await;
-        second.keep_credit().await;
+        second.reuse_credit().await;
         second.finish().await;
         parent.task.report(&parent.claim, "sync", report).await; // as a replay does
         assert_ne!(parent.agent("third").await.credit_succeeds("credit", 5).await, key);
@@ -110,35 +103,35 @@ async fn a_completed_child_task_whose_result_was_discarded_holds_one_repeat() {
 }
 
 #[tokio::test]
-async fn a_repeat_in_a_later_turn_generation_or_fork_is_held() {
+async fn a_repeat_in_a_later_turn_generation_or_fork_takes_the_receipt() {
     let mut turn = Function::first_turn().await;
     turn.call_failing_payer("first").await;
     turn.finish().await;
-    Function::turn(&turn.task).await.agent("second").await.keep_credit().await;
+    Function::turn(&turn.task).await.agent("second").await.reuse_credit().await;
 
     let mut generation = Function::begin().await;
     generation.call_failing_payer("first").await;
-    generation.continue_as_new(json!({})).await.agent("second").await.keep_credit().await;
+    generation.continue_as_new(json!({})).await.agent("second").await.reuse_credit().await;
 
     let mut source = Function::begin().await;
     source.call_failing_payer("first").await;
     let checkpoint = source.checkpoint().await;
     let mut fork = Function::claim(&source.task.fork(checkpoint).await).await;
-    fork.agent("second").await.keep_credit().await;
+    fork.agent("second").await.reuse_credit().await;
 }
 
 #[tokio::test]
-async fn a_rewind_reuses_a_kept_payment_without_a_decision() {
+async fn a_rewind_reuses_a_payment_that_was_already_reused() {
     let mut parent = Function::begin().await;
     parent.call_failing_payer("first").await;
     let mut second = parent.agent("second").await;
-    second.keep_credit().await;
+    second.reuse_credit().await;
     second.finish().await;
     parent.restart().await.assert_credit_is_reused("moved", 5).await;
 }
 
 #[tokio::test]
-async fn a_kept_payment_is_undone_once() {
+async fn a_reused_payment_is_undone_once() {
     let undo = json!({ "undo": { "uses": "echo", "with": { "key": "${{ effect.key }}" } } });
     let step = with(idempotent(), undo);
     let mut parent = Function::begin().await;
@@ -149,7 +142,7 @@ async fn a_kept_payment_is_undone_once() {
     let mut second = parent.agent("second").await;
     second.call("credit", json!(5), step, json!({})).await;
     assert!(second.task.claims_nothing().await);
-    second.task.answer("own", "credit", "keep").await;
+
     second.finish().await;
     parent.suspend().await;
     parent.task.ok("own", "stop", json!({ "mode": "undo" })).await;

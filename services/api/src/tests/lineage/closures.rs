@@ -172,3 +172,17 @@ async fn a_closure_waits_for_an_abandoned_one_with_its_name() {
     let hold = function.task.get("steps/again").await["hold"]["message"].to_string();
     assert!(hold.contains("/first` to end"), "{hold}");
 }
+
+#[tokio::test]
+async fn a_decision_about_a_rewound_closure_covers_its_later_calls() {
+    for answer in ["keep", "send_also"] {
+        let mut function = Function::begin().await;
+        function.pay_inline("pay", closure()).await;
+        let mut function = function.restart().await;
+        assert_eq!(function.pay_inline("pay", closure()).await, "ended");
+        function.task.answer("own", "pay", answer).await;
+        function.send_declared(&function.start_call("pay").await.unwrap()).await;
+        assert_eq!(function.pay_inline("next", closure()).await, "send", "{answer}");
+        function.finish().await;
+    }
+}

@@ -1,4 +1,5 @@
-//! A forgotten detached task and later code start the same request at once, or in two processes.
+//! An abandoned detached task and later code start the same request at once, or in two processes.
+//! The commit that stores a claim or an intent also enters it in the ledger, so the first one wins.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use standfast_domain::time::Span;
 use standfast_engine::dispatch::claims::{CLAIM_DURATION, StepClaimRequest};
 
 use super::failed_calls::idempotent;
-use super::repeated_starts::forgotten_task;
+use super::repeated_starts::abandoned_task;
 use super::turns::timeout;
 use super::{Function, with};
 
@@ -86,16 +87,16 @@ impl Function {
         self.end_wait("retrying", TimerKind::Retry).await;
     }
 
-    /// Makes an idempotent call whose first claim is stored, but whose key is not listed.
-    async fn claim_unlisted(&mut self) {
+    /// Makes an idempotent call whose first claim is stored, but never reaches its worker.
+    async fn stall_claim(&mut self) {
         self.call_again(idempotent()).await;
         self.commit_claim(&self.claim_request("again")).await;
     }
 
-    async fn assert_keep_returns_the_credit(&self) {
-        assert_eq!(self.task.status("credit").await, "effect_changed");
-        self.task.answer("own", "credit", "keep").await;
-        assert_eq!(self.task.get("steps/credit").await["output"], "credited");
+    async fn assert_credit_waits(&mut self) {
+        self.queue_credit().await;
+        assert!(self.task.claims_nothing().await);
+        assert_eq!(self.task.status("credit").await, "cancelled_call");
     }
 }
 
@@ -110,8 +111,8 @@ fn attempt(claim: &Value) -> Attempt {
 }
 
 #[tokio::test]
-async fn a_process_with_a_cached_view_sees_the_key_that_another_has_listed() {
-    let (mut earlier, mut second) = forgotten_task().await;
+async fn a_process_with_a_cached_view_sees_the_claim_of_another() {
+    let (mut earlier, mut second) = abandoned_task().await;
     let outdated = StepClaimRequest { attempt: Some(9), ..earlier.queue_credit().await };
     let request = second.queue_credit().await;
     // The rejection leaves all the records that a claim reads in the cache.
@@ -119,64 +120,65 @@ async fn a_process_with_a_cached_view_sees_the_key_that_another_has_listed() {
     let other = second.task.world.second_api().await;
     other.api.claims().claim(&request).await.unwrap();
     assert!(earlier.task.claims_nothing().await);
-    assert_eq!(earlier.task.status("credit").await, "effect_changed");
+    assert_eq!(earlier.task.status("credit").await, "cancelled_call");
 }
 
 #[tokio::test]
-async fn an_intent_gives_way_to_one_that_was_stored_before_its_key_was_listed() {
-    let (mut earlier, mut second) = forgotten_task().await;
+async fn a_stored_intent_wins_although_its_response_has_stalled() {
+    let (mut earlier, mut second) = abandoned_task().await;
     second.call("pay", json!({ "usd": 5 }), json!({}), json!({})).await;
     let claim = second.task.claim("pay").await;
     second.commit_intent(&claim, EffectClass::Irreversible, Span::from_secs(60)).await;
-    assert_eq!(earlier.pay("pay", 5).await["do"], "send");
+    assert_eq!(earlier.pay("pay", 5).await["do"], "ended");
     let intent = json!({ "class": "irreversible", "request": { "usd": 5 } });
-    assert_eq!(second.task.report(&claim, "effects/pay", intent).await["do"], "ended");
-    assert_eq!(second.task.status("pay").await, "effect_changed");
-    second.keep_receipt().await;
+    assert_eq!(second.task.report(&claim, "effects/pay", intent).await["do"], "send");
+    second.finish_payment(&claim).await;
+    earlier.recheck("pay").await;
+    assert_eq!(earlier.task.pay("pay", 5).await["receipt"], 5);
     assert_eq!(earlier.pay("more", 5).await["do"], "send");
 }
 
 #[tokio::test]
-async fn a_claim_gives_way_to_one_that_was_stored_before_its_key_was_listed() {
-    let (mut earlier, mut second) = forgotten_task().await;
+async fn a_stored_claim_wins_although_its_response_has_stalled() {
+    let (mut earlier, mut second) = abandoned_task().await;
     let id = ClaimRequestId { id: "first".to_owned(), indexed: false };
     let request = StepClaimRequest { request: Some(id), ..second.queue_credit().await };
     second.commit_claim(&request).await;
-    earlier.credit_succeeds("credit", 5).await;
-    second.task.world.api.claims().claim(&request).await.unwrap_err();
-    second.assert_keep_returns_the_credit().await;
+    earlier.assert_credit_waits().await;
+    second.task.world.api.claims().claim(&request).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_function_continues_after_a_call_that_it_starts_has_given_way() {
-    let (mut earlier, mut second) = forgotten_task().await;
-    let id = ClaimRequestId { id: format!("main/{}", second.claim["attempt"]), indexed: false };
-    let request = StepClaimRequest { request: Some(id), ..second.queue_credit().await };
-    second.commit_claim(&request).await;
-    earlier.credit_succeeds("credit", 5).await;
+async fn a_function_continues_after_a_call_that_it_starts_has_taken_a_receipt() {
+    let (mut earlier, mut second) = abandoned_task().await;
+    let request = earlier.queue_credit().await;
+    second.queue_credit().await;
+    earlier.commit_claim(&request).await;
+    let claim = json!({ "task": earlier.task.id(), "step": "credit", "attempt": 1, "epoch": 1 });
+    earlier.task.complete(&claim, json!({ "output": "credited" })).await;
     let synced = second.task.report(&second.claim, "sync", json!({ "start": ["credit"] })).await;
     assert_eq!(synced["status"], "running");
     assert!(synced["claims"].as_array().is_none_or(Vec::is_empty), "{synced}");
-    second.assert_keep_returns_the_credit().await;
+    assert_eq!(second.task.get("steps/credit").await["output"], "credited");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_one_of_two_simultaneous_claims_runs() {
     for _ in 0..10 {
-        let (mut earlier, mut second) = forgotten_task().await;
+        let (mut earlier, mut second) = abandoned_task().await;
         let (one, two) = (earlier.queue_credit().await, second.queue_credit().await);
         let (api, other) = (&earlier.task.world.api, second.task.world.second_api().await);
         let (one, two) = tokio::join!(api.claims().claim(&one), other.api.claims().claim(&two));
         assert_ne!(one.is_ok(), two.is_ok());
         let held = if one.is_ok() { second } else { earlier };
-        assert_eq!(held.task.status("credit").await, "effect_changed");
+        assert_eq!(held.task.status("credit").await, "cancelled_call");
     }
 }
 
 #[tokio::test]
-async fn a_child_task_or_successor_that_is_being_created_gets_the_key() {
+async fn a_child_task_or_successor_that_is_being_created_sees_the_claim() {
     for is_child in [true, false] {
-        let (mut earlier, mut second) = forgotten_task().await;
+        let (mut earlier, mut second) = abandoned_task().await;
         let request = second.queue_credit().await;
         let other = second.task.world.second_api().await;
         let id = ClaimRequestId { id: "first".to_owned(), indexed: false };
@@ -194,71 +196,44 @@ async fn a_child_task_or_successor_that_is_being_created_gets_the_key() {
             other.api.claims().claim(&request).await.unwrap();
             creation.wait().await;
         };
-        tokio::join!(start, claim).0.assert_credit_is_held("credit", json!({})).await;
+        tokio::join!(start, claim).0.assert_credit_waits().await;
     }
 }
 
 #[tokio::test]
-async fn a_retry_is_held_if_the_first_attempt_was_lost_before_its_key_was_listed() {
-    let (mut earlier, mut second) = forgotten_task().await;
-    second.claim_unlisted().await;
-    earlier.credit_succeeds("credit", 5).await;
+async fn a_call_keeps_its_key_through_lost_attempts_while_the_other_waits() {
+    let (mut earlier, mut second) = abandoned_task().await;
+    second.stall_claim().await;
+    earlier.assert_credit_waits().await;
     second.lose_attempt().await;
-    assert!(second.task.claims_nothing().await);
-    assert_eq!(second.task.status("again").await, "effect_changed");
-    second.task.answer("own", "again", "keep").await;
-    assert_eq!(second.task.get("steps/again").await["output"], "credited");
-    second.credit_succeeds("more", 5).await;
+    earlier.recheck("credit").await;
+    assert_eq!(earlier.task.status("credit").await, "cancelled_call");
+    let claim = second.task.run("again", json!({ "output": "credited" })).await;
+    assert_eq!(claim["effect"]["key"], format!("{}/again/main/1", second.task.task));
+    earlier.recheck("credit").await;
+    assert!(earlier.task.claims_nothing().await);
+    assert_eq!(earlier.task.get("steps/credit").await["output"], "credited");
+    assert_ne!(second.credit_succeeds("more", 5).await, claim["effect"]["key"]);
     second.finish().await;
 }
 
 #[tokio::test]
-async fn a_held_retry_sends_under_the_key_that_the_operator_chooses() {
-    for answer in ["keep", "send_also"] {
-        let (mut earlier, mut second) = forgotten_task().await;
-        second.claim_unlisted().await;
-        let key = earlier.credit_fails("credit", 5).await;
-        second.lose_attempt().await;
-        assert!(second.task.claims_nothing().await);
-        second.task.answer("own", "again", answer).await;
-        let claim = second.task.run("again", json!({ "output": "credited" })).await;
-        assert_eq!(claim["effect"]["key"] == key, answer == "keep");
-        second.finish().await;
-    }
-}
-
-#[tokio::test]
-async fn a_retry_gives_way_if_it_is_also_overtaken_before_its_key_is_listed() {
-    let (mut earlier, mut second) = forgotten_task().await;
-    second.claim_unlisted().await;
+async fn a_call_between_two_attempts_delays_the_other() {
+    let (mut earlier, mut second) = abandoned_task().await;
+    second.stall_claim().await;
     second.lose_attempt().await;
     let id = ClaimRequestId { id: "second".to_owned(), indexed: false };
     let request = StepClaimRequest { request: Some(id), ..second.claim_request("again") };
-    second.commit_claim(&request).await;
-    earlier.credit_succeeds("credit", 5).await;
-    second.task.world.api.claims().claim(&request).await.unwrap_err();
-    assert_eq!(second.task.status("again").await, "effect_changed");
+    let other = earlier.queue_credit().await;
+    earlier.task.world.api.claims().claim(&other).await.unwrap_err();
+    assert_eq!(earlier.task.status("credit").await, "cancelled_call");
+    second.task.world.api.claims().claim(&request).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_retry_runs_if_its_key_has_held_the_forgotten_task() {
-    for answer in ["keep", "send_also"] {
-        let (mut earlier, mut second) = forgotten_task().await;
-        second.call_again(idempotent()).await;
-        let key = second.task.claim("again").await["effect"]["key"].clone();
-        earlier.assert_credit_is_held("credit", json!({})).await;
-        earlier.task.answer("own", "credit", answer).await;
-        earlier.task.run("credit", json!({ "output": "credited" })).await;
-        earlier.credit_succeeds("more", 5).await;
-        second.lose_attempt().await;
-        assert_eq!(second.task.claim("again").await["effect"]["key"], key);
-    }
-}
-
-#[tokio::test]
-async fn an_intent_is_held_if_the_first_one_was_lost_before_its_key_was_listed() {
+async fn an_intent_whose_attempt_was_lost_is_resent_while_the_other_waits() {
     for class in [EffectClass::Idempotent, EffectClass::Checkable] {
-        let (mut earlier, mut second) = forgotten_task().await;
+        let (mut earlier, mut second) = abandoned_task().await;
         let intent = json!({ "class": class, "request": { "usd": 5 } });
         second.call_again(json!({})).await;
         let claim = second.task.claim("again").await;
@@ -266,7 +241,7 @@ async fn an_intent_is_held_if_the_first_one_was_lost_before_its_key_was_listed()
         let store = second.task.world.api.engine().store();
         let settled = store.now().await.unwrap().after(Span::from_millis(3));
         while store.now().await.unwrap() < settled {} // a check must wait for the request to end
-        assert_eq!(earlier.pay("pay", 5).await["do"], "send");
+        assert_eq!(earlier.pay("pay", 5).await["do"], "ended");
         second.lose_attempt().await;
         let claim = second.task.claim("again").await;
         if class == EffectClass::Checkable {
@@ -274,14 +249,14 @@ async fn an_intent_is_held_if_the_first_one_was_lost_before_its_key_was_listed()
             assert_eq!(task.report(&claim, "effects/pay", intent.clone()).await["do"], "check");
             task.report(&claim, "effects/pay/not-landed", json!({ "how": "checked" })).await;
         }
-        assert_eq!(second.task.report(&claim, "effects/pay", intent).await["do"], "ended");
-        assert_eq!(second.task.status("again").await, "effect_changed");
+        assert_eq!(second.task.report(&claim, "effects/pay", intent).await["do"], "send");
+        assert_eq!(earlier.task.status("pay").await, "cancelled_call");
     }
 }
 
 #[tokio::test]
-async fn a_retry_lists_its_key_before_it_stores_its_intent() {
-    let (mut earlier, mut second) = forgotten_task().await;
+async fn a_retry_that_is_storing_its_intent_delays_the_other() {
+    let (mut earlier, mut second) = abandoned_task().await;
     second.call_again(json!({})).await;
     let claim = second.task.claim("again").await;
     second.commit_intent(&claim, EffectClass::Idempotent, Span::from_millis(1)).await;
@@ -297,6 +272,6 @@ async fn a_retry_lists_its_key_before_it_stores_its_intent() {
         commit.wait().await;
         instruction
     };
-    let (retry, forgotten) = tokio::join!(second.task.report(&claim, "effects/pay", intent), pay);
-    assert_eq!([&retry["do"], &forgotten["do"]], ["send", "ended"]);
+    let (retry, abandoned) = tokio::join!(second.task.report(&claim, "effects/pay", intent), pay);
+    assert_eq!([&retry["do"], &abandoned["do"]], ["send", "ended"]);
 }

@@ -42,12 +42,6 @@ impl Function {
         assert_eq!(self.task.get(&format!("steps/{id}")).await["output"], "credited");
     }
 
-    pub(super) async fn assert_credit_is_held(&mut self, id: &str, call: Value) {
-        self.call(id, json!({ "usd": 5 }), idempotent(), call).await;
-        assert!(self.task.claims_nothing().await);
-        assert_eq!(self.task.status(id).await, "effect_changed");
-    }
-
     /// Makes a call that records an intent. Returns its claim and the server's instruction.
     async fn intend(&mut self, id: &str, class: &str, usd: u32) -> (Value, Value) {
         self.call(
@@ -86,24 +80,32 @@ async fn an_identical_call_reuses_the_key_until_one_succeeds() {
 }
 
 #[tokio::test]
-async fn each_failed_call_leaves_its_own_key() {
-    let mut function = Function::begin().await;
-    let calls = ["a", "b"].map(|id| {
-        let mut made = call(id, 1, json!({ "usd": 5 }));
-        made["step"] = with(made["step"].take(), idempotent());
-        made
-    });
-    let mut keys = Vec::new();
-    for (id, made) in ["a", "b"].into_iter().zip(calls) {
-        // The code made both calls before it saw a failure.
-        function.task.make(&function.claim, made).await;
-        keys.push(function.task.run(id, timeout()).await["effect"]["key"].clone());
+async fn a_pair_of_calls_uses_two_keys_whenever_the_first_fails() {
+    for do_overlap in [true, false] {
+        let mut function = Function::begin().await;
+        // The code makes both calls before it sees a failure.
+        for id in ["a", "b"] {
+            let mut made = call(id, 1, json!({ "usd": 5 }));
+            made["step"] = with(made["step"].take(), idempotent());
+            function.task.make(&function.claim, made).await;
+        }
+        let first = function.task.claim("a").await;
+        if !do_overlap {
+            function.task.complete(&first, timeout()).await;
+        }
+        let second = function.task.run("b", timeout()).await;
+        if do_overlap {
+            function.task.complete(&first, timeout()).await;
+        }
+        let keys = [&first["effect"]["key"], &second["effect"]["key"]];
+        assert_eq!(keys[0] != keys[1], do_overlap);
+        function.seen = 3;
+        let retried =
+            [function.credit_succeeds("c", 5).await, function.credit_succeeds("d", 5).await];
+        assert_ne!(retried[0], retried[1]);
+        assert!(keys.iter().all(|key| retried.contains(key)), "{keys:?} {retried:?}");
+        function.finish().await;
     }
-    assert_ne!(keys[0], keys[1]);
-    function.seen = 3;
-    let retried = [function.credit_succeeds("c", 5).await, function.credit_succeeds("d", 5).await];
-    assert_eq!(keys, retried);
-    function.finish().await;
 }
 
 #[tokio::test]
@@ -153,22 +155,16 @@ async fn the_key_passes_through_later_turns_once() {
 }
 
 #[tokio::test]
-async fn a_failed_turn_leaves_its_key_to_an_identical_call_and_holds_a_changed_one() {
-    for usd in [5, 6] {
-        let mut first = Function::first_turn().await;
-        let key = first.credit_fails("credit", 5).await;
-        first.task.complete(&first.claim, failure()).await;
-        first.clean_up("failed").await;
-        let mut second = Function::turn(&first.task).await;
-        if usd == 6 {
-            second.call("credit", json!({ "usd": 6 }), idempotent(), json!({})).await;
-            assert_eq!(second.task.status("credit").await, "effect_changed");
-            continue;
-        }
-        assert_eq!(second.credit_succeeds("credit", 5).await, key);
-        second.finish().await;
-        assert_ne!(Function::turn(&first.task).await.credit_succeeds("credit", 5).await, key);
-    }
+async fn a_failed_turn_leaves_its_key_only_to_an_identical_call() {
+    let mut first = Function::first_turn().await;
+    let key = first.credit_fails("credit", 5).await;
+    first.task.complete(&first.claim, failure()).await;
+    first.clean_up("failed").await;
+    let mut second = Function::turn(&first.task).await;
+    assert_ne!(second.credit_succeeds("changed", 6).await, key);
+    assert_eq!(second.credit_succeeds("credit", 5).await, key);
+    second.finish().await;
+    assert_ne!(Function::turn(&first.task).await.credit_succeeds("credit", 5).await, key);
 }
 
 #[tokio::test]
@@ -189,23 +185,21 @@ async fn a_rewind_counts_a_retried_effect_once() {
         first.retry_credit(is_continued, json!({ "output": "credited" })).await;
         let mut again = first.restart().await;
         again.assert_credit_is_reused("a", 5).await;
-        // This may be the earlier retry, or a second credit.
-        again.assert_credit_is_held("b", json!({})).await;
-        again.task.answer("own", "b", "send_also").await;
-        assert_ne!(again.task.run("b", json!({})).await["effect"]["key"], key);
-        assert_ne!(again.credit_succeeds("c", 5).await, key);
+        // The code has seen `a` succeed, so this is a second credit.
+        assert_ne!(again.credit_succeeds("b", 5).await, key);
         again.finish().await;
     }
 }
 
 #[tokio::test]
-async fn an_edit_holds_the_turn_that_had_retried() {
+async fn an_edit_counts_an_effect_that_a_later_turn_had_retried_once() {
     let mut first = Function::first_turn().await;
     first.mark("start").await;
     first.finish().await;
+    let mut key = Value::Null;
     for outcome in [timeout(), json!({ "output": "credited" })] {
         let mut turn = Function::turn(&first.task).await;
-        turn.credit("credit", 5, outcome).await;
+        key = turn.credit("credit", 5, outcome).await;
         turn.finish().await;
     }
     first.restart().await.finish().await;
@@ -213,9 +207,7 @@ async fn an_edit_holds_the_turn_that_had_retried() {
     second.assert_credit_is_reused("credit", 5).await;
     second.finish().await;
     let mut third = Function::next_turn(&first.task).await;
-    third.assert_credit_is_held("credit", json!({})).await;
-    third.task.answer("own", "credit", "keep").await;
-    assert_eq!(third.task.get("steps/credit").await["output"], "credited");
+    assert_ne!(third.credit_succeeds("credit", 5).await, key);
     third.finish().await;
 }
 
@@ -233,7 +225,7 @@ async fn only_the_turn_that_resends_an_effect_lists_it() {
 }
 
 #[tokio::test]
-async fn a_retry_is_held_once_an_operator_has_confirmed_the_failed_call() {
+async fn a_retry_takes_the_receipt_with_which_an_operator_has_confirmed_the_failed_call() {
     for is_passed_on in [false, true] {
         let mut first = Function::first_turn().await;
         first.credit_fails("credit", 5).await;
@@ -244,9 +236,7 @@ async fn a_retry_is_held_once_an_operator_has_confirmed_the_failed_call() {
         let happened = json!({ "answer": "happened", "receipt": "credited" });
         first.task.ok("own", "steps/credit/answers", happened).await;
         let mut next = Function::turn(&first.task).await;
-        next.assert_credit_is_held("credit", json!({})).await;
-        next.task.answer("own", "credit", "keep").await;
-        assert_eq!(next.task.get("steps/credit").await["output"], "credited");
+        next.assert_credit_is_reused("credit", 5).await;
         next.finish().await;
     }
 }
@@ -289,10 +279,7 @@ async fn a_fork_reuses_the_key_or_the_receipt() {
             true => fork.assert_credit_is_reused("moved", 5).await,
             false => assert_eq!(fork.credit_succeeds("b", 5).await, key),
         }
-        match is_retried {
-            true => fork.assert_credit_is_held("c", json!({})).await,
-            false => assert_ne!(fork.credit_succeeds("c", 5).await, key),
-        }
+        assert_ne!(fork.credit_succeeds("c", 5).await, key);
         fork.finish().await;
     }
 }
@@ -314,36 +301,31 @@ async fn a_retried_effect_is_undone_once_under_its_key() {
 }
 
 #[tokio::test]
-async fn a_payment_of_a_call_that_then_fails_holds_only_an_identical_one() {
-    for (answer, instruction) in [("keep", "kept"), ("send_also", "send")] {
-        let mut function = Function::begin().await;
-        function.fail_after_paying("a", 5).await;
-        assert_eq!(function.pay("other", 6).await["do"], "send");
-        assert_eq!(function.pay("b", 5).await["do"], "ended");
-        assert_eq!(function.task.status("b").await, "effect_changed");
-        function.task.answer("own", "b", answer).await;
-        assert_eq!(function.task.pay("b", 5).await["do"], instruction);
-        assert_eq!(function.pay("c", 5).await["do"], "send");
-        function.finish().await;
-    }
+async fn a_payment_of_a_call_that_then_fails_is_reused_once_by_an_identical_one() {
+    let mut function = Function::begin().await;
+    function.fail_after_paying("a", 5).await;
+    assert_eq!(function.pay("other", 6).await["do"], "send");
+    function.assert_payment_is_reused(5).await;
+    assert_eq!(function.pay("c", 5).await["do"], "send");
+    function.finish().await;
 }
 
 #[tokio::test]
-async fn a_payment_of_a_failed_call_holds_its_repeat_in_a_later_turn() {
+async fn a_payment_of_a_failed_call_is_reused_in_a_later_turn() {
     let mut first = Function::first_turn().await;
     first.fail_after_paying("pay", 5).await;
     first.finish().await;
-    Function::turn(&first.task).await.assert_payment_is_held(5).await;
+    Function::turn(&first.task).await.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
-async fn a_late_receipt_of_a_failed_call_holds_its_repeat() {
+async fn a_late_receipt_of_a_failed_call_goes_to_its_repeat() {
     let mut function = Function::begin().await;
     let (claim, _) = function.intend("a", "idempotent", 5).await;
     function.task.complete(&claim, timeout()).await;
     function.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
-    assert_eq!(function.intend("b", "idempotent", 5).await.1["do"], "ended");
-    function.task.answer("own", "b", "keep").await;
-    assert_eq!(function.task.pay("b", 5).await["receipt"], 5);
+    let (claim, told) = function.intend("b", "idempotent", 5).await;
+    assert_eq!([&told["do"], &told["receipt"]], [&json!("kept"), &json!(5)]);
+    function.task.complete(&claim, json!({})).await;
     function.finish().await;
 }

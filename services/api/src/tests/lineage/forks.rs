@@ -64,8 +64,8 @@ async fn a_kept_result_does_not_share_its_receipt_with_a_second_payment() {
 async fn a_refused_payment_of_a_fork_does_not_clear_one_of_its_source() {
     let (source, _) = paying_again(true).await;
     let mut fork = Function::claim(&source.task.fork(json!({ "from": "0" })).await).await;
-    fork.pay("pay", 7).await;
-    fork.task.answer("own", "pay", "send_also").await;
+    // The source has decided about its payment of 5, so this one is not held.
+    fork.call("pay", json!({ "usd": 7 }), json!({}), json!({})).await;
     fork.fail_payment("pay", 7).await;
     assert_eq!(fork.pay("moved", 5).await["receipt"], 5);
     fork.finish().await;

@@ -42,30 +42,26 @@ async fn a_payment_that_moves_between_tasks_is_not_sent_again() {
     assert_eq!(parent.pay("moved-up", 2).await["do"], "kept");
     let mut child = parent.child("new", json!({ "n": 2 }), "all").await;
     assert_eq!(child.pay("moved-across", 3).await["do"], "kept");
-    assert_eq!(child.pay("moved-down", 1).await["do"], "ended");
-    let effect = &child.task.get("steps/moved-down").await["hold"]["effect"];
-    assert_eq!([&effect["earlier_request"], &effect["request"]], [r#"{"usd":1}"#; 2]);
-    child.task.answer("own", "moved-down", "keep").await;
-    assert_eq!(child.task.pay("moved-down", 1).await["receipt"], 1);
+    assert_eq!(child.pay("moved-down", 1).await["receipt"], 1);
     assert_eq!(child.pay("new", 4).await["do"], "send");
     child.finish().await;
     parent.finish().await;
 }
 
 #[tokio::test]
-async fn a_renamed_payment_is_held() {
-    for (usd, is_mismatched) in [(5, false), (6, true)] {
-        let mut first = Function::begin().await;
-        first.pay("pay", 5).await;
-        if is_mismatched {
-            first.task.report(&first.claim, "sync", json!({ "missing": "pay" })).await;
+async fn a_renamed_payment_is_held_only_with_the_same_request() {
+    for (usd, instruction) in [(5, "ended"), (6, "send")] {
+        for is_mismatched in [false, true] {
+            let mut first = Function::begin().await;
+            first.pay("pay", 5).await;
+            if is_mismatched {
+                first.task.report(&first.claim, "sync", json!({ "missing": "pay" })).await;
+            }
+            let mut again = first.restart().await;
+            let told = again.pay_with("pay_card", usd, json!({ "uses": "other" })).await;
+            assert_eq!(told["do"], instruction);
+            assert_eq!(again.task.status("pay_card").await == "effect_changed", usd == 5);
         }
-        let mut again = first.restart().await;
-        assert_eq!(
-            again.pay_with("pay_card", usd, json!({ "uses": "other" })).await["do"],
-            "ended"
-        );
-        assert_eq!(again.task.status("pay_card").await, "effect_changed");
     }
 }
 
@@ -76,9 +72,7 @@ async fn a_kept_call_is_not_paid_again_under_the_next_id() {
     first.task.make(&first.claim, call("pay-1", 0, json!({ "usd": 1 }))).await;
     first.task.answer("own", "main", "keep").await;
     let mut again = Function::claim(&first.task).await;
-    assert_eq!(again.pay("pay-2", 5).await["do"], "ended");
-    again.task.answer("own", "pay-2", "keep").await;
-    assert_eq!(again.task.pay("pay-2", 5).await["do"], "kept");
+    assert_eq!(again.pay("pay-2", 5).await["do"], "kept");
     again.finish().await;
 }
 
@@ -98,37 +92,25 @@ async fn keep_completes_an_idempotent_call_without_running_it() {
 }
 
 #[tokio::test]
-async fn an_idempotent_call_is_matched_after_its_own_earlier_effect_is_ruled_out() {
+async fn a_call_takes_a_receipt_and_leaves_the_uncertain_key_of_its_id_to_another() {
     let effect = || json!({ "effect": "idempotent", "retry": 1, "on_failure": "continue" });
     let mut first = Function::begin().await;
     first.call("charge-1", json!("alder"), effect(), json!({})).await;
     first.task.run("charge-1", json!({ "output": "receipt" })).await;
     first.call("charge-2", json!("birch"), effect(), json!({})).await;
     let failed = json!({ "status": "failed", "class": "retryable", "message": "no response" });
-    first.task.run("charge-2", failed).await;
+    let uncertain = first.task.run("charge-2", failed).await;
     let mut again = first.restart().await;
     again.call("charge-2", json!("alder"), effect(), json!({})).await;
-    again.task.answer("own", "charge-2", "not_happened").await;
+
     assert!(again.task.claims_nothing().await);
     assert_eq!(again.task.get("steps/charge-2").await["output"], "receipt");
-}
-
-#[tokio::test]
-async fn a_new_payment_is_held_only_if_the_step_of_an_outstanding_one_is_gone() {
-    for (steps, instruction) in [(vec!["echo", "other"], "send"), (vec!["other"], "ended")] {
-        let mut first = Function::begin().await;
-        first.pay_with("pay", 5, json!({ "effect": "irreversible" })).await;
-        first.task.rewind(json!({ "to": "start" })).await;
-        let defined =
-            steps.contains(&"echo").then(|| json!({ "echo": { "effect": "irreversible" } }));
-        let handlers = Vec::from_iter(steps.iter().map(|name| json!({ "name": name })));
-        let worker = json!({ "worker": "w", "queues": ["default"], "handlers": handlers,
-            "functions": { "other": {} }, "steps": defined.unwrap_or(json!({})) });
-        first.task.ok("worker", "/v1/workers", worker).await;
-        let mut again = Function::claim(&first.task).await;
-        let step = json!({ "uses": "other", "function": false, "effect": "irreversible" });
-        assert_eq!(again.pay_with("pay_card", 6, step).await["do"], instruction, "{steps:?}");
-    }
+    again.call("charge-3", json!("birch"), effect(), json!({})).await;
+    assert_eq!(
+        again.task.run("charge-3", json!({})).await["effect"]["key"],
+        uncertain["effect"]["key"]
+    );
+    again.finish().await;
 }
 
 #[tokio::test]
@@ -158,8 +140,7 @@ async fn a_payment_that_was_kept_for_another_request_is_not_sent_after_a_second_
     second.task.pay("pay-1", 1).await;
     let mut third = second.restart().await;
     assert_eq!(third.pay("pay-1", 1).await["do"], "kept");
-    assert_eq!(third.pay("pay-2", 5).await["do"], "ended");
-    assert_eq!(third.task.status("pay-2").await, "effect_changed");
+    assert_eq!(third.pay("pay-2", 5).await["receipt"], 5);
 }
 
 #[tokio::test]
@@ -169,13 +150,13 @@ async fn a_receipt_that_a_child_had_taken_ends_when_its_effect_is_undone() {
     parent.pay_with("own", 1, undo()).await;
     let mut parent = parent.restart().await;
     let mut child = parent.child("sub", json!({}), "all").await;
-    child.pay("moved", 1).await;
-    child.task.answer("own", "moved", "keep").await;
-    child.task.pay("moved", 1).await;
+    assert_eq!(child.pay("moved", 1).await["do"], "kept");
     child.finish().await;
-    parent.pay_with("own", 1, undo()).await;
+    assert_eq!(parent.pay_with("own", 1, undo()).await["do"], "send");
     parent.task.rewind(json!({ "to": "start", "undo": ["own"] })).await;
-    parent.task.run("own~undo-1", json!({})).await;
+    for step in ["own~undo-2", "own~undo-1"] {
+        parent.task.run(step, json!({})).await;
+    }
     let mut parent = Function::claim(&parent.task).await;
     assert_eq!(parent.pay("again", 1).await["do"], "send");
     parent.finish().await;
@@ -212,7 +193,7 @@ async fn a_fork_tells_apart_the_effects_of_two_generations_with_one_step_id() {
 }
 
 #[tokio::test]
-async fn a_payment_that_moves_out_of_an_unchanged_child_is_held() {
+async fn a_payment_that_moves_out_of_an_unchanged_child_is_reused_once() {
     for is_moved_up in [true, false] {
         let mut parent = Function::begin().await;
         let mut child = parent.child("order", json!({ "n": 1 }), "all").await;
@@ -224,9 +205,7 @@ async fn a_payment_that_moves_out_of_an_unchanged_child_is_held() {
             true => parent,
             false => parent.child("billing", json!({ "n": 2 }), "all").await,
         };
-        assert_eq!(payer.pay("moved", 5).await["do"], "ended");
-        payer.task.answer("own", "moved", "keep").await;
-        assert_eq!(payer.task.pay("moved", 5).await["receipt"], 5);
+        assert_eq!(payer.pay("moved", 5).await["receipt"], 5);
         assert_eq!(payer.pay("twin", 5).await["do"], "send");
         payer.finish().await;
     }
@@ -244,7 +223,7 @@ async fn a_payment_that_moves_out_of_a_child_and_changes_is_held_once() {
     parent.task.answer("own", "moved", "send_also").await;
     assert_eq!(parent.task.pay("moved", 6).await["do"], "send");
     assert_eq!(parent.pay("another", 7).await["do"], "send");
-    assert_eq!(parent.pay("original", 5).await["do"], "ended");
+    assert_eq!(parent.pay("original", 5).await["do"], "kept");
 }
 
 #[tokio::test]
@@ -316,47 +295,36 @@ async fn a_rewound_fork_shows_the_request_of_an_effect_that_it_had_kept() {
 }
 
 #[tokio::test]
-async fn two_holds_on_identical_payments_keep_one_receipt_each() {
+async fn two_repeats_of_identical_payments_take_one_receipt_each() {
     let mut parent = Function::begin().await;
-    parent.pay("a", 5).await;
-    parent.pay("b", 5).await;
+    let keys = [parent.pay("a", 5).await["key"].take(), parent.pay("b", 5).await["key"].take()];
     let mut parent = parent.restart().await;
-    let mut children = Vec::new();
-    for id in ["first", "second"] {
+    for (id, key) in ["first", "second"].into_iter().zip(keys) {
         let mut child = parent.child(id, json!({ "id": id }), "none").await;
-        assert_eq!(child.pay("pay", 5).await["do"], "ended");
-        children.push(child);
-    }
-    for child in &children {
-        child.task.answer("own", "pay", "keep").await;
-        assert_eq!(child.task.pay("pay", 5).await["do"], "kept");
+        child.assert_payment_is_reused(5).await;
+        assert_eq!(child.task.get("effects").await["effects"][0]["key"], key);
     }
     assert_eq!(parent.pay("third", 5).await["do"], "send", "both receipts are taken");
 }
 
 #[tokio::test]
-async fn a_changed_payment_in_an_unchanged_child_is_held_unless_it_finishes_a_fan_out() {
-    async fn start_billing(parent: &mut Function, kind: &str) -> Function {
-        let (input, plan) = (json!({ "n": 2 }), json!({ "kind": kind }));
-        parent.start_task("billing", input, "all", plan, json!({})).await;
-        Function::claim(&parent.task).await
-    }
-    for (had_completed, kind, instruction) in
-        [(true, "test", "ended"), (false, "billing", "ended"), (false, "test", "send")]
+async fn a_changed_payment_is_held_unless_the_call_that_had_paid_is_running_again() {
+    for (is_running, input, instruction) in
+        [(true, 1, "send"), (true, 3, "ended"), (false, 1, "ended")]
     {
         let mut parent = Function::begin().await;
         let mut order = parent.child("order", json!({ "n": 1 }), "all").await;
         order.pay("pay", 5).await;
         order.finish().await;
-        let mut billing = start_billing(&mut parent, kind).await;
-        match had_completed {
-            true => billing.finish().await,
-            false => billing.suspend().await,
-        }
+        parent.child("billing", json!({ "n": 2 }), "all").await.suspend().await;
         let mut parent = parent.restart().await;
-        parent.child("order", json!({ "n": 1 }), "all").await.finish().await;
-        let mut billing = start_billing(&mut parent, kind).await;
-        assert_eq!(billing.pay("pay", 6).await["do"], instruction);
+        let order = parent.child("order", json!({ "n": input }), "all").await;
+        match is_running {
+            true => parent.seen -= 1,
+            false => order.finish().await,
+        }
+        let mut billing = parent.child("billing", json!({ "n": 2 }), "all").await;
+        assert_eq!(billing.pay("pay", 6).await["do"], instruction, "{is_running} {input}");
     }
 }
 
@@ -391,7 +359,7 @@ async fn a_rewound_fork_sends_again_what_its_source_has_undone_since() {
 
 #[tokio::test]
 async fn the_id_of_an_undone_call_does_not_exempt_another_payment() {
-    for (usd, instruction) in [(6, "send"), (5, "kept"), (7, "ended")] {
+    for (usd, instruction) in [(6, "ended"), (5, "kept"), (7, "ended")] {
         let mut first = Function::begin().await;
         first.pay("pay-1", 5).await;
         first.pay_with("pay-2", 6, json!({ "undo": { "uses": "echo", "with": {} } })).await;
@@ -437,16 +405,26 @@ async fn keep_fails_a_step_whose_effect_was_undone_while_it_was_held() {
 }
 
 #[tokio::test]
-async fn a_renamed_payment_is_held_although_its_worker_has_no_announcement() {
-    let effect = json!({ "effect": "irreversible" });
+async fn a_receipt_that_a_kept_task_takes_after_the_rewind_still_holds_a_changed_payment() {
+    let mut parent = Function::begin().await;
+    parent.pay("own", 5).await;
+    let mut parent = parent.restart().await;
+    let mut kept = parent.child("settle", json!({}), "all").await;
+    parent.task.rewind(json!({ "to": "start", "all_tasks": "keep" })).await;
+    let mut parent = Function::claim(&parent.task).await;
+    kept.assert_payment_is_reused(5).await;
+    assert_eq!(kept.pay("fee", 1).await["do"], "send");
+    parent.assert_payment_is_held(6).await;
+}
+
+#[tokio::test]
+async fn an_undone_payment_is_sent_again_once_the_others_are_taken() {
     let mut first = Function::begin().await;
-    first.pay_with("pay", 5, effect.clone()).await;
-    let earlier_build = json!({ "worker": "old", "queues": ["default"],
-        "handlers": [{ "name": "other" }, { "name": "echo" }],
-        "functions": { "other": {} }, "steps": { "echo": effect } });
-    first.task.ok("worker", "/v1/workers", earlier_build).await;
-    let mut again = first.restart().await;
-    let renamed = json!({ "uses": "other", "function": false, "effect": "irreversible" });
-    assert_eq!(again.pay_with("pay_card", 6, renamed).await["do"], "ended");
-    assert_eq!(again.task.status("pay_card").await, "effect_changed");
+    first.pay("pay-1", 5).await;
+    first.pay_refundable("pay-2", 6).await;
+    first.task.rewind(json!({ "to": "start", "undo": ["pay-2"] })).await;
+    first.task.run("pay-2~undo-1", json!({})).await;
+    let mut again = Function::claim(&first.task).await;
+    assert_eq!(again.pay("pay-1", 5).await["do"], "kept");
+    assert_eq!(again.pay("pay-2", 6).await["do"], "send");
 }

@@ -13,6 +13,18 @@ async fn pay_by_hand(task: &Scenario, step: &str) {
     respond(task, step).await;
 }
 
+/// Calls the payment, and returns its hold. A step with no effect of its own is held at its intent.
+async fn held_payment(function: &mut Function, id: &str, args: Value) -> Value {
+    function.call(id, args, payment(), json!({})).await;
+    let task = &function.task;
+    if task.status(id).await == "ready" {
+        let (claim, intent) = (task.claim(id).await, json!({ "class": "irreversible" }));
+        assert_eq!(task.report(&claim, "effects/main.handler", intent).await["do"], "ended");
+    }
+    assert_eq!(task.status(id).await, "effect_changed");
+    task.get(&format!("steps/{id}")).await["hold"].take()
+}
+
 #[tokio::test]
 async fn a_rerun_is_held_under_any_id_and_keep_runs_nothing() {
     let mut run = Function::begin().await;
@@ -20,8 +32,7 @@ async fn a_rerun_is_held_under_any_id_and_keep_runs_nothing() {
     pay_by_hand(&run.task, "pay").await;
     for id in ["pay", "pay", "shifted"] {
         run = run.restart().await;
-        run.call(id, json!(5), payment(), json!({})).await;
-        let hold = &run.task.get(&format!("steps/{id}")).await["hold"];
+        let hold = held_payment(&mut run, id, json!(5)).await;
         assert!(hold["message"].as_str().unwrap().contains("by an operator"), "{hold}");
         run.task.answer("own", id, "keep").await;
         assert_eq!(run.task.get(&format!("steps/{id}")).await["output"], "wire transfer");
@@ -31,14 +42,23 @@ async fn a_rerun_is_held_under_any_id_and_keep_runs_nothing() {
 
 #[tokio::test]
 async fn send_also_pays_after_one_decision() {
-    let mut run = Function::begin().await;
-    run.call("pay", json!(5), payment(), json!({})).await;
-    pay_by_hand(&run.task, "pay").await;
-    let mut run = run.restart().await;
-    run.call("pay", json!(5), payment(), json!({})).await;
-    run.task.answer("own", "pay", "send_also").await;
-    let (claim, intent) = (run.task.claim("pay").await, json!({ "class": "irreversible" }));
-    assert_eq!(run.task.report(&claim, "effects/main.handler", intent).await["do"], "send");
+    for id in ["pay", "shifted"] {
+        let mut run = Function::begin().await;
+        run.call("pay", json!(5), payment(), json!({})).await;
+        pay_by_hand(&run.task, "pay").await;
+        let mut run = run.restart().await;
+        held_payment(&mut run, id, json!(5)).await;
+        run.task.answer("own", id, "send_also").await;
+        for id in [id, "twin"] {
+            if id == "twin" {
+                run.call(id, json!(5), payment(), json!({})).await;
+            }
+            let (claim, intent) = (run.task.claim(id).await, json!({ "class": "irreversible" }));
+            assert_eq!(run.task.report(&claim, "effects/main.handler", intent).await["do"], "send");
+            run.task.report(&claim, "effects/main.handler/receipt", json!({ "receipt": 5 })).await;
+            run.task.complete(&claim, json!({})).await;
+        }
+    }
 }
 
 #[tokio::test]
@@ -73,8 +93,7 @@ async fn a_rerun_is_held_in_a_child_task_a_successor_and_a_fork() {
             _ => root.restart().await,
         };
         let mut again = enter(&mut root, place).await;
-        again.call("pay", json!(5), payment(), json!({})).await;
-        assert_eq!(again.task.status("pay").await, "effect_changed", "{place}");
+        held_payment(&mut again, "pay", json!(5)).await;
         again.task.answer("own", "pay", "keep").await;
         assert_eq!(again.task.get("steps/pay").await["output"], "wire transfer", "{place}");
         again.finish().await;
@@ -128,7 +147,9 @@ async fn completing_a_function_covers_its_failed_calls() {
         let step = if is_declared { payment() } else { json!({}) };
         run.call("pay", json!({ "usd": 5 }), step.clone(), json!({})).await;
         decline(&run.task, "pay", "permanent").await;
-        run.mark("log").await;
+        for number in 0..60 {
+            run.mark(&format!("log-{number}")).await;
+        }
         run.task.complete(&run.claim, failure("permanent")).await;
         respond(&run.task, "main").await;
         run.task.assert_state("completed").await;
@@ -143,6 +164,20 @@ async fn completing_a_function_covers_its_failed_calls() {
         assert_eq!(run.task.status("pay").await, "succeeded");
         run.finish().await;
     }
+}
+
+#[tokio::test]
+async fn a_function_with_too_many_failed_effects_is_not_completed_by_hand() {
+    let mut run = Function::begin().await;
+    for usd in 0..51 {
+        let id = format!("pay-{usd}");
+        run.call(&id, json!({ "usd": usd }), payment(), json!({})).await;
+        decline(&run.task, &id, "permanent").await;
+    }
+    run.task.complete(&run.claim, failure("permanent")).await;
+    let answer = json!({ "answer": "respond", "input": "wire transfer" });
+    let refused = run.task.try_answer("own", "main", answer).await;
+    assert!(refused.json().to_string().contains("more than 50 failed"), "{}", refused.json());
 }
 
 #[tokio::test]
@@ -163,8 +198,7 @@ async fn completing_a_function_covers_the_failed_calls_of_its_child_tasks() {
 
     let mut parent = parent.restart().await;
     let mut again = parent.child("settle", json!({}), "all").await;
-    again.call("pay", json!({ "usd": 5 }), payment(), json!({})).await;
-    assert_eq!(again.task.status("pay").await, "effect_changed");
+    held_payment(&mut again, "pay", json!({ "usd": 5 })).await;
     let text = again.task.get("explain").await["why"]["text"].to_string();
     assert!(text.contains("an operator may have performed"), "{text}");
 }

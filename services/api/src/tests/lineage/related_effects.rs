@@ -1,4 +1,4 @@
-//! An approver is warned of a similar request whose result the code has not received.
+//! An approver is warned of the abandoned effect that a call would retry, wait for or be held for.
 
 use serde_json::{Value, json};
 
@@ -20,14 +20,23 @@ impl Function {
         self.task.question(id).await["related_effects"].take()
     }
 
-    /// Expects a warning for another amount of the same order, but not for another order.
-    async fn assert_warns_of(&mut self, first: &Value) {
+    /// Expects a notice for the same refund, but none for another amount.
+    async fn assert_warns_of(&mut self, first: &Value, is_confirmed: bool) {
         let changed = self.related_effects("changed", json!({ "order": "A-1", "usd": 6 })).await;
-        assert_eq!(changed, json!([first["effect"]["key"]]));
-        let other = self.related_effects("other", json!({ "order": "B-2", "usd": 6 })).await;
-        assert_eq!(other, Value::Null);
+        assert_eq!(changed, Value::Null);
+        self.related_effects("same", json!({ "order": "A-1", "usd": 5 })).await;
+        self.assert_notice(first, is_confirmed).await;
+    }
+
+    async fn assert_notice(&self, first: &Value, is_confirmed: bool) {
+        let (question, key) = (self.task.question("same").await, &first["effect"]["key"]);
+        let (listed, empty, notice) = match is_confirmed {
+            true => ("confirmed_effects", "related_effects", "already sent"),
+            false => ("related_effects", "confirmed_effects", "possibly sent"),
+        };
+        assert_eq!([&question[listed], &question[empty]], [&json!([key]), &Value::Null]);
         let explanation = self.task.get("explain").await.to_string();
-        assert!(explanation.contains("possibly sent"), "{explanation}");
+        assert!(explanation.contains(notice), "{explanation}");
     }
 }
 
@@ -37,14 +46,13 @@ fn refunded() -> Value {
 
 #[tokio::test]
 async fn a_cancelled_call_is_listed_while_it_runs_and_after_it_ends() {
-    for outcome in [refunded(), timeout()] {
+    for (outcome, is_confirmed) in [(refunded(), true), (timeout(), false)] {
         let mut function = Function::begin().await;
         let first = function.begin_refund().await;
         function.time_out("first").await;
-        function.assert_warns_of(&first).await;
+        function.assert_warns_of(&first, false).await;
         function.task.complete(&first, outcome).await;
-        let question = function.task.question("changed").await;
-        assert_eq!(question["related_effects"], json!([first["effect"]["key"]]));
+        function.assert_notice(&first, is_confirmed).await;
     }
 }
 
@@ -62,7 +70,7 @@ async fn a_cancelled_call_is_listed_in_the_next_turn_and_in_a_child_task() {
         } else {
             function.agent("agent").await
         };
-        later.assert_warns_of(&first).await;
+        later.assert_warns_of(&first, succeeds).await;
     }
 }
 
@@ -73,7 +81,7 @@ async fn the_successful_call_of_a_failed_turn_is_listed() {
     function.task.complete(&first, refunded()).await;
     function.task.complete(&function.claim, failure()).await;
     function.clean_up("failed").await;
-    Function::turn(&function.task).await.assert_warns_of(&first).await;
+    Function::turn(&function.task).await.assert_warns_of(&first, true).await;
 }
 
 #[tokio::test]
@@ -91,4 +99,14 @@ async fn a_call_whose_result_the_code_has_received_is_not_listed() {
     function.task.complete(&first, refunded()).await;
     let args = json!({ "order": "A-1", "usd": 6 });
     assert_eq!(function.related_effects("second", args).await, Value::Null);
+}
+
+#[tokio::test]
+async fn a_rewound_call_with_another_request_is_listed() {
+    let mut function = Function::begin().await;
+    let first = function.begin_refund().await;
+    function.task.complete(&first, refunded()).await;
+    let args = json!({ "order": "A-1", "usd": 6 });
+    let related = function.restart().await.related_effects("changed", args).await;
+    assert_eq!(related, json!([first["effect"]["key"]]));
 }

@@ -1,11 +1,16 @@
 //! Deletion of the tasks of a job.
 
 use serde_json::{Value, json};
+use standfast_domain::commit::Scope;
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::rules::Command;
+use standfast_domain::state::index::DEPENDENTS;
+use standfast_domain::state::ledger::HELD_ENTRIES;
 use standfast_domain::state::record::{ChildPosition, Key};
+use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use standfast_engine::commands::removal::TaskRemover;
+use standfast_engine::ports::IndexRange;
 
 use super::{Function, Scenario};
 use crate::tests::scenario::{step, with};
@@ -169,13 +174,15 @@ async fn a_fork_cannot_rerun_the_child_tasks_of_a_deleted_source() {
     child.finish().await;
     source.finish().await;
     let fork = Function::claim(&source.task.fork(json!({ "from": "settle" })).await).await;
+    assert!(source.is_retained().await && !source.purge().await, "the fork is open");
+    fork.finish().await;
     assert!(source.purge().await);
     let response = fork.task.send("own", "POST", "rewind/plan", json!({ "to": "start" })).await;
     assert!(response.json()["detail"].to_string().contains("has been deleted"));
 }
 
 #[tokio::test]
-async fn a_task_that_expires_after_the_collection_does_not_stop_the_rerun() {
+async fn a_replaced_detached_task_is_kept_while_the_rerun_can_take_its_payment() {
     let mut parent = Function::begin().await;
     let mut child = parent.child("order", json!({}), "all").await;
     let mut detached = child.child("notify", json!({}), "none").await;
@@ -183,10 +190,10 @@ async fn a_task_that_expires_after_the_collection_does_not_stop_the_rerun() {
     detached.finish().await;
     child.finish().await;
     let mut parent = parent.restart().await;
-    detached.expire().await;
+    assert!(detached.is_retained().await && !detached.purge().await);
     let mut child = parent.child("order", json!({}), "all").await;
     let mut again = child.child("notify", json!({}), "none").await;
-    assert_ne!(again.pay("pay", 5).await["do"], "send");
+    again.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
@@ -233,7 +240,7 @@ fn main_function() -> Value {
 }
 
 #[tokio::test]
-async fn a_detached_task_is_kept_until_its_replacement_has_its_effects() {
+async fn a_detached_task_is_kept_until_its_replacement_has_ended() {
     let direct = fan("none", main_function());
     for fan in [direct.clone(), fan("all", direct)] {
         let fan = with(fan, json!({ "needs": ["a"] }));
@@ -249,8 +256,10 @@ async fn a_detached_task_is_kept_until_its_replacement_has_its_effects() {
         assert!(!detached.purge().await);
         task.run("a", json!({})).await;
         let mut replacement = Function::claim(&task).await;
+        assert!(detached.is_retained().await && !detached.purge().await);
+        replacement.assert_payment_is_reused(5).await;
+        replacement.finish().await;
         assert!(detached.purge().await);
-        assert_eq!(replacement.pay("pay", 5).await["do"], "kept");
     }
 }
 
@@ -316,11 +325,15 @@ async fn a_fork_does_not_rerun_a_planned_step_whose_tasks_were_deleted() {
         let from = json!({ "from": "0" });
         let fork = source.fork(from.clone()).await;
         if join == "none" {
-            assert!(started.purge().await);
+            assert!(!started.purge().await, "the fork is open");
+            started.expire().await;
             let refusal = source.send("own", "POST", "forks", from).await.json();
             assert!(refusal["detail"].to_string().contains("has been deleted"), "{refusal}");
         } else {
-            assert_eq!(source.send("own", "DELETE", "", Value::Null).await.status, 200);
+            assert_eq!(source.send("own", "DELETE", "", Value::Null).await.status, 409);
+            started.expire().await;
+            started.task = source;
+            started.expire().await;
         }
         fork.run("a", json!({})).await;
         assert!(fork.claims_nothing().await, "{join}");
@@ -362,20 +375,20 @@ async fn a_step_does_not_run_again_if_a_deletion_races_with_its_rewind() {
 }
 
 #[tokio::test]
-async fn a_fork_does_not_rerun_a_detached_task_that_is_deleted_after_the_request() {
+async fn a_fork_does_not_rerun_a_detached_task_whose_deletion_races_with_the_request() {
     let (source, mut started) = start_fan("all").await;
     let mut payer = started.child("notify", json!({}), "none").await;
     payer.pay("pay", 5).await;
     payer.finish().await;
     started.finish().await;
     let fork = source.fork(json!({ "from": "0" })).await;
-    assert!(payer.purge().await);
+    payer.expire().await;
     fork.run("a", json!({})).await;
     assert_cancelled_for(&fork, &payer).await;
 }
 
 #[tokio::test]
-async fn a_third_run_knows_the_effects_of_a_deleted_first_run() {
+async fn a_third_run_reuses_the_payment_that_the_second_did_not_make() {
     let (task, mut first) = start_fan("none").await;
     let mut nested = first.child("notify", json!({}), "none").await;
     nested.pay("pay", 5).await;
@@ -386,13 +399,12 @@ async fn a_third_run_knows_the_effects_of_a_deleted_first_run() {
     let second = Function::claim(&task).await;
     assert!(first.is_retained().await && nested.is_retained().await);
     second.finish().await;
-    assert!(nested.purge().await && first.purge().await);
+    assert!(first.is_retained().await && nested.is_retained().await);
 
     task.rewind(json!({ "to": "a" })).await;
     task.run("a", json!({})).await;
     let mut nested = Function::claim(&task).await.child("notify", json!({}), "none").await;
-    assert_eq!(nested.pay("pay", 5).await["do"], "ended");
-    assert_eq!(nested.task.get("steps/pay").await["hold"]["reason"], "effect_changed");
+    nested.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
@@ -436,4 +448,83 @@ async fn a_deletion_is_detected_below_two_planned_steps() {
     payer.expire().await;
     task.run("a", json!({})).await;
     assert_cancelled_for(&task, &payer).await;
+}
+
+#[tokio::test]
+async fn an_open_fork_keeps_the_detached_tasks_and_later_generations_of_its_source() {
+    let mut source = Function::begin().await;
+    let mut detached = source.child("notify", json!({}), "none").await;
+    detached.pay("pay", 5).await;
+    detached.finish().await;
+    let mut second = source.continue_as_new(json!({})).await;
+    second.pay("pay", 6).await;
+    second.continue_as_new(json!({})).await.finish().await;
+    assert!(!detached.is_retained().await);
+    let mut fork = Function::claim(&source.task.fork(json!({ "from": "0" })).await).await;
+    assert!(detached.is_retained().await && second.is_retained().await);
+    assert!(!detached.purge().await);
+    fork.assert_payment_is_reused(5).await;
+    fork.finish().await;
+    assert!(detached.purge().await);
+}
+
+#[tokio::test]
+async fn a_detached_task_that_a_rewind_has_left_running_is_kept_for_the_rerun() {
+    let mut parent = Function::begin().await;
+    let mut kept = parent.child("notify", json!({}), "none").await;
+    parent.task.rewind(json!({ "to": "start", "all_tasks": "keep" })).await;
+    let mut parent = Function::claim(&parent.task).await;
+    kept.pay("pay", 5).await;
+    kept.finish().await;
+    assert!(kept.is_retained().await);
+    parent.assert_payment_is_reused(5).await;
+}
+
+#[tokio::test]
+async fn deleting_all_tasks_of_a_job_leaves_nothing_of_its_ledger() {
+    for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2]] {
+        let mut root = Function::begin().await;
+        root.pay("changed", 1).await;
+        let mut root = root.restart().await;
+        root.pay("changed", 2).await;
+        root.task.answer("own", "changed", "send_also").await;
+        root.fail_payment("changed", 2).await;
+        // Enough identical payments for a cursor, and for more than one commit to release them.
+        for number in 0..55 {
+            root.pay(&format!("pay-{number}"), 5).await;
+        }
+        let mut child = root.agent("child").await;
+        child.credit_fails("credit", 5).await;
+        child.pay("pay", 5).await;
+        child.fail().await;
+        let mut detached = root.child("notify", json!({}), "none").await;
+        detached.assert_payment_is_reused(5).await;
+        detached.pay("more", 5).await;
+        detached.finish().await;
+        root.finish().await;
+        let mut fork = Function::claim(&root.task.fork(json!({ "from": "0" })).await).await;
+        fork.assert_payment_is_reused(5).await;
+        fork.credit_succeeds("credit", 5).await;
+        fork.finish().await;
+
+        let engine = root.task.world.api.engine();
+        let ledger = engine.query(&root.task.id(), View::job).await.unwrap().ledger;
+        let scope = Scope::Task(ledger.clone());
+        let tasks = [&root, &detached, &fork];
+        for index in order {
+            assert!(!engine.store().read_records(&scope).await.unwrap().is_empty());
+            assert!(tasks[index].purge().await, "{order:?}");
+        }
+        let records = engine.store().read_records(&scope).await.unwrap();
+        assert_eq!(Vec::from_iter(records.into_iter().map(|it| it.0)), [""; 0], "{order:?}");
+        let indexes =
+            [HELD_ENTRIES, DEPENDENTS].map(|it| IndexRange::first_page(ledger.partition(), it));
+        assert_eq!(engine.store().read_ranges(&indexes).await.unwrap().concat(), [""; 0]);
+        for task in tasks.into_iter().chain([&child]) {
+            assert_eq!(
+                engine.store().read_records(&Scope::Task(task.task.id())).await.unwrap().len(),
+                0
+            );
+        }
+    }
 }

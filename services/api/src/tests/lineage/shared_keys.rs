@@ -72,7 +72,7 @@ async fn a_key_passes_from_a_failed_grandchild_to_that_of_a_later_turn() {
 }
 
 #[tokio::test]
-async fn only_one_task_that_started_after_the_failure_takes_the_key() {
+async fn only_the_first_task_that_repeats_the_request_takes_the_key() {
     let mut parent = Function::begin().await;
     parent.credit_fails("unrelated", 6).await;
     let mut early = parent.agent("early").await;
@@ -81,8 +81,8 @@ async fn only_one_task_that_started_after_the_failure_takes_the_key() {
     let mut late = parent.agent("late").await;
     parent.seen -= 1;
     let mut sibling = parent.agent("sibling").await;
-    assert_ne!(early.credit_succeeds("credit", 5).await, key);
-    assert_eq!(late.credit_succeeds("credit", 5).await, key);
+    assert_eq!(early.credit_succeeds("credit", 5).await, key);
+    assert_ne!(late.credit_succeeds("credit", 5).await, key);
     assert_ne!(sibling.credit_succeeds("credit", 5).await, key);
 }
 
@@ -119,82 +119,87 @@ async fn a_cancelled_child_task_leaves_the_key_of_its_open_call() {
 }
 
 #[tokio::test]
-async fn the_payment_of_a_child_tasks_unsuccessful_call_holds_its_repeat() {
-    for (has_receipt, receipt) in [(true, json!(5)), (false, Value::Null)] {
-        let mut parent = Function::begin().await;
-        let mut first = parent.agent("first").await;
-        if has_receipt {
-            first.fail_after_paying("pay", 5).await;
-            first.finish().await;
-        } else {
-            first.leave_payment_uncertain(5).await;
-            first.cancel_suspended().await;
-        }
-        // A task that is cancelled while it is held passes the effect on.
-        let mut second = parent.agent("second").await;
-        second.assert_payment_is_held(5).await;
-        second.await_last().await;
-        second.cancel_suspended().await;
-        let mut third = parent.agent("third").await;
-        assert_eq!(third.pay("other", 6).await["do"], "send");
-        third.assert_payment_is_held(5).await;
-        let why = third.task.get("explain").await["why"]["text"].to_string();
-        assert_eq!(why.contains("`keep` sends nothing"), !has_receipt, "{why}");
-        assert_eq!(why.contains("`keep` if this call retries it"), has_receipt, "{why}");
-        third.task.answer("own", "pay", "keep").await;
-        let told = third.task.pay("pay", 5).await;
-        assert_eq!((&told["do"], &told["receipt"]), (&json!("kept"), &receipt));
-        third.finish().await;
-        assert_eq!(parent.pay("pay", 5).await["do"], "send");
-        parent.finish().await;
-    }
+async fn the_uncertain_payment_of_a_cancelled_child_task_holds_its_repeat() {
+    let mut parent = Function::begin().await;
+    let mut first = parent.agent("first").await;
+    first.leave_payment_uncertain(5).await;
+    first.cancel_suspended().await;
+    // A task that is cancelled while it is held passes the effect on.
+    let mut second = parent.agent("second").await;
+    second.assert_payment_is_held(5).await;
+    second.await_last().await;
+    second.cancel_suspended().await;
+    let mut third = parent.agent("third").await;
+    assert_eq!(third.pay("other", 6).await["do"], "send");
+    third.assert_payment_is_held(5).await;
+    let why = third.task.get("explain").await["why"]["text"].to_string();
+    assert!(why.contains("`keep` sends nothing"), "{why}");
+    third.task.answer("own", "pay", "keep").await;
+    let told = third.task.pay("pay", 5).await;
+    assert_eq!((&told["do"], &told["receipt"]), (&json!("kept"), &Value::Null));
+    third.finish().await;
+    assert_eq!(parent.pay("pay", 5).await["do"], "send");
+    parent.finish().await;
 }
 
 #[tokio::test]
-async fn an_operators_receipt_holds_the_retry_in_a_running_child_task() {
+async fn the_payment_of_a_child_tasks_failed_call_is_reused_until_a_task_returns() {
+    let mut parent = Function::begin().await;
+    let mut first = parent.agent("first").await;
+    first.fail_after_paying("pay", 5).await;
+    first.finish().await;
+    let mut second = parent.agent("second").await;
+    second.assert_payment_is_reused(5).await;
+    second.suspend().await;
+    second.cancel_suspended().await;
+    let mut third = parent.agent("third").await;
+    assert_eq!(third.pay("other", 6).await["do"], "send");
+    third.assert_payment_is_reused(5).await;
+    third.finish().await;
+    assert_eq!(parent.pay("pay", 5).await["do"], "send");
+    parent.finish().await;
+}
+
+#[tokio::test]
+async fn an_operators_receipt_reaches_the_retry_in_a_running_child_task() {
     let mut parent = Function::begin().await;
     parent.credit_fails("credit", 5).await;
     let mut child = parent.agent("agent").await;
     let happened = json!({ "answer": "happened", "receipt": "credited" });
     parent.task.ok("own", "steps/credit/answers", happened).await;
-    child.assert_credit_is_held("credit", json!({})).await;
-    child.task.answer("own", "credit", "keep").await;
-    assert_eq!(child.task.get("steps/credit").await["output"], "credited");
+    child.reuse_credit().await;
 }
 
 #[tokio::test]
 async fn a_rewind_counts_an_effect_that_a_child_task_has_retried_once() {
     for (a, b) in [(true, true), (true, false), (false, true)] {
         let mut parent = Function::begin().await;
-        parent.credit_in(a, "a", timeout()).await;
+        let key = parent.credit_in(a, "a", timeout()).await;
         parent.credit_in(b, "b", credited()).await;
         let mut again = parent.restart().await;
         again.assert_credit_is_reused("moved", 5).await;
-        again.agent("b").await.assert_credit_is_held("credit", json!({})).await;
+        assert_ne!(again.credit_in(true, "b", credited()).await, key);
     }
 }
 
 #[tokio::test]
-async fn a_fork_decides_about_the_key_of_a_child_task() {
+async fn a_fork_takes_the_key_of_a_child_task() {
     let mut source = Function::begin().await;
     let key = source.credit_in(true, "a", timeout()).await;
     let checkpoint = source.checkpoint().await;
-    Function::claim(&source.task.fork(checkpoint).await)
-        .await
-        .assert_decides_key("keep", &key)
-        .await;
+    Function::claim(&source.task.fork(checkpoint).await).await.assert_retries(&key).await;
 }
 
 #[tokio::test]
-async fn a_key_beyond_the_limit_of_a_continuation_is_held() {
+async fn a_later_generation_finds_the_oldest_of_many_keys() {
     let mut first = Function::begin().await;
     let key = first.credit_fails("credit", 5).await;
-    for usd in 6..1_006 {
+    for usd in 6..130 {
         first.credit_fails(&format!("credit-{usd}"), usd).await;
         first.task.report(&first.claim, "heartbeat", json!({})).await;
     }
     let mut third = first.continue_as_new(json!({})).await.continue_as_new(json!({})).await;
-    third.assert_decides_key("keep", &key).await;
+    third.assert_retries(&key).await;
 }
 
 #[tokio::test]

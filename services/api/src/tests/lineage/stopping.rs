@@ -149,8 +149,9 @@ async fn a_fork_knows_the_payments_of_tasks_that_are_replaced_before_it_starts()
         payer.pay("pay", 5).await;
         let created = source.task.ok_then_crash("forks", json!({ "from": "0" })).await;
         let fork = source.task.of(&created["id"]);
-        for _ in 0..later_forks {
-            source.task.fork(json!({ "from": "0" })).await.ok("own", "stop", json!({})).await;
+        for number in 0..later_forks {
+            let later = source.task.fork_with_key(&format!("later-{number}")).await;
+            source.task.of(&later["id"]).ok("own", "stop", json!({})).await;
         }
         source.task.rewind(json!({ "to": "start" })).await;
         fork.idle().await;
@@ -185,7 +186,7 @@ async fn a_stalled_fork_does_not_use_the_reservation_of_its_retry() {
         let mut other = first.task.clone();
         other.world = Arc::new(other.world.second_api().await);
         let barrier = other.world.store.pause_before(Key::Meta.field());
-        let request = tokio::spawn(async move { other.fork_with_key().await });
+        let request = tokio::spawn(async move { other.fork_with_key("fork").await });
         barrier.wait().await;
         (barrier, request)
     };

@@ -65,7 +65,7 @@ async fn a_retry_waits_for_the_cancelled_call_and_uses_its_key_or_receipt() {
         retrying.end_wait("cancelled_call", TimerKind::Hold).await;
         if succeeds {
             assert!(retrying.task.claims_nothing().await, "{case:03b}");
-            retrying.task.answer("own", "again", "keep").await;
+
             assert_eq!(retrying.task.get("steps/again").await["output"], "credited");
         } else {
             let again = retrying.task.run("again", json!({})).await;
@@ -93,39 +93,36 @@ async fn a_call_that_is_cancelled_between_attempts_leaves_its_key() {
         if is_voided {
             function.void(5).await;
             function.seen += 1;
-            function.assert_decides_key("send_also", &first["effect"]["key"]).await;
-        } else {
-            assert_eq!(function.credit_succeeds("again", 5).await, first["effect"]["key"]);
         }
+        assert_eq!(function.credit_succeeds("again", 5).await, first["effect"]["key"]);
     }
 }
 
 #[tokio::test]
-async fn a_payment_that_succeeds_just_before_its_cancellation_holds_one_repeat() {
+async fn a_payment_that_succeeds_just_before_its_cancellation_is_reused_once() {
     let mut function = Function::begin().await;
     function.pay("first", 5).await;
     function.time_out("first").await;
-    function.assert_payment_is_held(5).await;
-    function.task.answer("own", "pay", "keep").await;
-    assert_eq!(function.task.pay("pay", 5).await["receipt"], 5);
+    function.assert_payment_is_reused(5).await;
+
     function.time_out("first").await; // a replay reports it again
     assert_eq!(function.pay("new", 5).await["do"], "send");
     function.finish().await;
 }
 
 #[tokio::test]
-async fn a_compensation_in_a_cancelled_child_task_holds_the_retry() {
+async fn an_effect_of_a_cancelled_child_task_does_not_hold_the_retry() {
     let mut function = Function::begin().await;
     let key = function.credit_fails("credit", 5).await;
     let mut child = function.agent("agent").await;
     child.void(5).await;
     child.suspend().await;
     function.time_out("agent").await;
-    function.assert_decides_key("send_also", &key).await;
+    function.assert_retries(&key).await;
 }
 
 #[tokio::test]
-async fn a_compensation_in_the_cleanup_of_a_cancelled_child_task_holds_the_retry() {
+async fn an_effect_in_the_cleanup_of_a_cancelled_child_task_does_not_hold_the_retry() {
     let mut function = Function::begin().await;
     let child = function.agent("first").await;
     let made = |id, uses| {
@@ -144,11 +141,11 @@ async fn a_compensation_in_the_cleanup_of_a_cancelled_child_task_holds_the_retry
     child.task.run("main~cleanup-1.void", json!({})).await;
     child.task.complete(&cleanup, json!({})).await;
     child.task.assert_state("cancelled").await;
-    function.assert_decides_key("send_also", &credit["effect"]["key"]).await;
+    function.assert_retries(&credit["effect"]["key"]).await;
 }
 
 #[tokio::test]
-async fn a_compensation_that_a_rewind_keeps_holds_the_rerun() {
+async fn an_effect_that_a_rewind_keeps_does_not_hold_the_rerun() {
     let mut function = Function::begin().await;
     let first = function.begin_credit("again", json!({})).await;
     function.time_out("again").await;
@@ -156,8 +153,5 @@ async fn a_compensation_that_a_rewind_keeps_holds_the_rerun() {
     function.task.complete(&first, timeout()).await;
     function.task.rewind(json!({ "to": "again" })).await;
     assert_eq!(function.task.status("void").await, "succeeded");
-    Function::claim(&function.task)
-        .await
-        .assert_decides_key("send_also", &first["effect"]["key"])
-        .await;
+    Function::claim(&function.task).await.assert_retries(&first["effect"]["key"]).await;
 }

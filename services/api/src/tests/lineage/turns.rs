@@ -70,6 +70,12 @@ impl Function {
         self.task.report(claim, "sync", request).await;
     }
 
+    /// Expects a payment to take the receipt of an earlier one.
+    pub(super) async fn assert_payment_is_reused(&mut self, usd: u32) {
+        let told = self.pay("pay", usd).await;
+        assert_eq!([&told["do"], &told["receipt"]], [&json!("kept"), &json!(usd)]);
+    }
+
     pub(super) async fn assert_payment_is_held(&mut self, usd: u32) {
         assert_eq!(self.pay("pay", usd).await["do"], "ended");
         assert_eq!(self.task.status("pay").await, "effect_changed");
@@ -94,25 +100,24 @@ async fn stopped_turn() -> Function {
 }
 
 #[tokio::test]
-async fn an_uncertain_payment_holds_the_next_one_until_a_decision() {
-    for (usd, answer, instruction) in
-        [(5, "keep", "kept"), (5, "send_also", "send"), (6, "send_also", "send")]
-    {
+async fn an_uncertain_payment_holds_an_identical_one_until_a_decision() {
+    for (answer, instruction) in [("keep", "kept"), ("send_also", "send")] {
         let stopped = stopped_turn().await;
         Function::turn(&stopped.task).await.finish().await;
         let mut third = Function::turn(&stopped.task).await;
-        third.assert_payment_is_held(usd).await;
+        assert_eq!(third.pay("other", 6).await["do"], "send");
+        third.assert_payment_is_held(5).await;
         let hold = third.task.get("steps/pay").await["hold"]["message"].to_string();
         assert!(hold.contains(&format!("`{}/pay` may have sent", stopped.task.task)), "{hold}");
         third.task.answer("own", "pay", answer).await;
-        assert_eq!(third.task.pay("pay", usd).await["do"], instruction);
+        assert_eq!(third.task.pay("pay", 5).await["do"], instruction);
         third.finish().await;
-        assert_eq!(Function::turn(&stopped.task).await.pay("pay", usd).await["do"], "send");
+        assert_eq!(Function::turn(&stopped.task).await.pay("pay", 5).await["do"], "send");
     }
 }
 
 #[tokio::test]
-async fn keep_returns_the_receipt_that_an_operator_gave_to_the_stopped_turn() {
+async fn a_repeat_gets_the_receipt_that_an_operator_gave_to_the_stopped_turn() {
     for is_held_first in [true, false] {
         let stopped = stopped_turn().await;
         let mut second = Function::turn(&stopped.task).await;
@@ -121,13 +126,13 @@ async fn keep_returns_the_receipt_that_an_operator_gave_to_the_stopped_turn() {
         }
         let answer = json!({ "answer": "happened", "receipt": "re_1" });
         stopped.task.ok("own", "steps/pay/answers", answer).await;
-        if !is_held_first {
-            second.assert_payment_is_held(5).await;
-            let hold = second.task.get("steps/pay").await["hold"]["message"].to_string();
-            assert!(hold.contains("/pay` sent the same request"), "{hold}");
-        }
-        second.task.answer("own", "pay", "keep").await;
-        assert_eq!(second.task.pay("pay", 5).await["receipt"], "re_1");
+        let told = if is_held_first {
+            second.task.answer("own", "pay", "keep").await;
+            second.task.pay("pay", 5).await
+        } else {
+            second.pay("pay", 5).await
+        };
+        assert_eq!(told["receipt"], "re_1");
         second.finish().await;
     }
 }
@@ -163,7 +168,7 @@ async fn an_uncertain_payment_holds_that_of_a_later_child_task() {
 }
 
 #[tokio::test]
-async fn a_receipt_that_a_cancellation_withholds_from_the_code_holds_its_repeat() {
+async fn a_receipt_that_a_cancellation_withholds_from_the_code_goes_to_its_repeat() {
     let mut first = Function::first_turn().await;
     let claim = first.begin_payment(5).await;
     first.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
@@ -171,13 +176,11 @@ async fn a_receipt_that_a_cancellation_withholds_from_the_code_holds_its_repeat(
     first.task.complete(&claim, json!({})).await;
     first.clean_up("cancelled").await;
     let mut second = Function::turn(&first.task).await;
-    second.assert_payment_is_held(5).await;
-    second.task.answer("own", "pay", "keep").await;
-    assert_eq!(second.task.pay("pay", 5).await["receipt"], 5);
+    second.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
-async fn the_payments_of_an_unfinished_child_task_hold_their_repeats() {
+async fn the_payment_of_an_unfinished_child_task_is_reused() {
     let mut first = Function::first_turn().await;
     let mut child = first.child("agent", json!({}), "all").await;
     first.await_last().await;
@@ -186,7 +189,7 @@ async fn the_payments_of_an_unfinished_child_task_hold_their_repeats() {
     first.stop_turn(1).await;
     first.clean_up("cancelled").await;
     let mut second = Function::turn(&first.task).await;
-    second.child("agent", json!({}), "all").await.assert_payment_is_held(5).await;
+    second.child("agent", json!({}), "all").await.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
@@ -202,7 +205,7 @@ async fn a_later_turn_can_start_a_child_task_that_was_cancelled() {
 }
 
 #[tokio::test]
-async fn a_payment_that_finishes_during_a_stop_holds_only_an_identical_one() {
+async fn a_payment_that_finishes_during_a_stop_is_reused_only_by_an_identical_one() {
     let mut first = Function::first_turn().await;
     let claim = first.begin_payment(5).await;
     first.stop_turn(1).await;
@@ -211,7 +214,18 @@ async fn a_payment_that_finishes_during_a_stop_holds_only_an_identical_one() {
     first.clean_up("cancelled").await;
     let mut second = Function::turn(&first.task).await;
     assert_eq!(second.pay("other", 6).await["do"], "send");
-    second.assert_payment_is_held(5).await;
+    second.assert_payment_is_reused(5).await;
+}
+
+#[tokio::test]
+async fn a_rewound_turn_is_held_before_it_changes_the_payment_of_a_later_one() {
+    let mut first = Function::first_turn().await;
+    first.mark("start").await;
+    first.finish().await;
+    let mut second = Function::turn(&first.task).await;
+    assert_eq!(second.pay("pay", 5).await["do"], "send");
+    second.finish().await;
+    first.restart().await.assert_payment_is_held(6).await;
 }
 
 #[tokio::test]
@@ -230,12 +244,19 @@ async fn a_rewind_lets_the_payment_of_a_later_turn_finish() {
 }
 
 #[tokio::test]
-async fn a_tool_that_has_kept_an_empty_receipt_is_held_if_the_model_repeats_it() {
-    let mut second = Function::turn(&stopped_turn().await.task).await;
-    second
-        .call("tool", json!({ "usd": 5 }), json!({ "uses": "other" }), json!({ "kind": "inline" }))
-        .await;
+async fn a_tool_that_has_kept_an_uncertain_payment_makes_it_part_of_the_live_run() {
+    let mut first = Function::first_turn().await;
     let intent = json!({ "class": "irreversible", "request": { "usd": 5 } });
+    let tool = json!({ "uses": "other" });
+    first.call("pay", json!({ "usd": 5 }), tool.clone(), json!({})).await;
+    first.await_last().await;
+    let claim = first.task.claim("pay").await;
+    first.task.report(&claim, "effects/pay", intent.clone()).await;
+    first.task.complete(&claim, timeout()).await;
+    first.stop_turn(1).await;
+    first.clean_up("cancelled").await;
+    let mut second = Function::turn(&first.task).await;
+    second.call("tool", json!({ "usd": 5 }), tool.clone(), json!({ "kind": "inline" })).await;
     for instruction in ["ended", "kept"] {
         let synced = second.task.report(&second.claim, "sync", json!({ "start": ["tool"] })).await;
         let claim = &synced["claims"][0];
@@ -249,7 +270,7 @@ async fn a_tool_that_has_kept_an_empty_receipt_is_held_if_the_model_repeats_it()
             second.task.complete(claim, json!({})).await;
         }
     }
-    second.assert_payment_is_held(5).await;
+    assert_eq!(second.pay_with("pay", 5, tool).await["do"], "send");
 }
 
 #[tokio::test]

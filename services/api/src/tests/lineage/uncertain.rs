@@ -1,4 +1,4 @@
-//! An inherited effect whose outcome was unknown belongs to the task that sends it next.
+//! An effect whose outcome was unknown belongs to the task that sends it next.
 
 use serde_json::{Value, json};
 
@@ -23,24 +23,34 @@ async fn uncertain() -> Scenario {
 
 /// Repeats an answer until the earlier request can no longer be in flight.
 pub(super) async fn rule_out(task: &Scenario) {
-    let answer = json!({ "answer": "not_happened" });
-    while task.try_answer("own", "pay", answer.clone()).await.status == 409 {
+    loop {
+        let response = task.try_answer("own", "pay", json!({ "answer": "not_happened" })).await;
+        if !response.json()["detail"].to_string().contains("in flight") {
+            return assert_eq!(response.status, 200, "{}", response.json());
+        }
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
 async fn a_fork_undoes_the_payment_that_its_source_did_not_make() {
-    for by in ["operator", "check"] {
-        let fork = uncertain().await.fork(json!({})).await;
-        if by == "operator" {
-            rule_out(&fork).await;
-        } else {
-            let claim = fork.claim("pay").await;
-            fork.report(&claim, "effects/main/not-landed", json!({ "how": "checked" })).await;
+    for is_held_first in [true, false] {
+        let source = uncertain().await;
+        source.ok("own", "stop", json!({})).await;
+        let fork = source.fork(json!({})).await;
+        if is_held_first {
+            assert_eq!(
+                fork.report(&fork.claim("pay").await, "effects/main", intent()).await["do"],
+                "ended"
+            );
+            assert_eq!(fork.status("pay").await, "effect_changed");
+        }
+        rule_out(&source).await;
+        if is_held_first {
+            fork.answer("own", "pay", "send_also").await;
         }
         let (claim, key) = (fork.claim("pay").await, format!("{}/pay/main/1", fork.task));
-        assert_eq!(claim["effect"]["key"], key, "{by}");
+        assert_eq!(claim["effect"]["key"], key, "{is_held_first}");
         assert_eq!(fork.report(&claim, "effects/main", intent()).await["key"], key);
         fork.complete(&claim, json!({})).await;
         fork.ok("own", "stop", json!({ "mode": "undo" })).await;

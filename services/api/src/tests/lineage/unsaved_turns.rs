@@ -1,9 +1,6 @@
 //! The state of a turn that has not returned may lack its payments, or not be saved at all.
 
 use serde_json::{Value, json};
-use standfast_domain::ids::StepId;
-use standfast_domain::state::record::StepStatus;
-use standfast_domain::state::view::View;
 
 use super::failed_calls::idempotent;
 use super::turns::failure;
@@ -37,43 +34,38 @@ impl Function {
 }
 
 #[tokio::test]
-async fn the_payment_of_a_turn_that_was_not_saved_holds_the_next_one() {
-    for usd in [5, 6] {
-        let mut first = Function::first_turn().await;
-        first.pay("pay", 5).await;
-        first.stop_without_saving(1).await;
-        let explanation = first.task.get("explain").await.to_string();
-        assert!(explanation.contains("the state was not saved"), "{explanation}");
-        Function::turn(&first.task).await.finish().await;
-        let mut third = Function::turn(&first.task).await;
-        third.assert_payment_is_held(usd).await;
-        let hold = third.task.get("steps/pay").await["hold"]["message"].to_string();
-        assert!(hold.contains("state does not record"), "{hold}");
-        third.task.answer("own", "pay", "keep").await;
-        assert_eq!(third.task.pay("pay", usd).await["receipt"], 5);
-    }
+async fn the_payment_of_a_turn_that_was_not_saved_is_reused() {
+    let mut first = Function::first_turn().await;
+    first.pay("pay", 5).await;
+    first.stop_without_saving(1).await;
+    let explanation = first.task.get("explain").await.to_string();
+    assert!(explanation.contains("the state was not saved"), "{explanation}");
+    Function::turn(&first.task).await.finish().await;
+    let mut third = Function::turn(&first.task).await;
+    assert_eq!(third.pay("other", 6).await["do"], "send");
+    third.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
-async fn the_payment_of_its_completed_child_task_holds_the_next_one() {
+async fn the_payment_of_its_completed_child_task_is_reused() {
     let mut first = Function::first_turn().await;
     let mut child = first.child("agent", json!({}), "all").await;
     child.pay("pay", 5).await;
     child.finish().await;
     first.stop_without_saving(1).await;
     let mut second = Function::turn(&first.task).await;
-    second.child("agent", json!({}), "all").await.assert_payment_is_held(5).await;
+    second.child("agent", json!({}), "all").await.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
-async fn the_payment_of_its_detached_task_holds_the_next_one() {
+async fn the_payment_of_its_detached_task_is_reused() {
     let mut first = Function::first_turn().await;
     let mut detached = first.child("agent", json!({}), "none").await;
     detached.pay("pay", 5).await;
     detached.suspend().await;
     first.stop_without_saving(1).await;
     detached.task.assert_state("waiting").await;
-    Function::turn(&first.task).await.assert_payment_is_held(5).await;
+    Function::turn(&first.task).await.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]
@@ -98,7 +90,7 @@ async fn a_turn_that_an_operator_completes_saves_its_state() {
     let mut second = Function::turn(&first.task).await;
     assert_eq!(second.conversation_state().await, json!(["saved"]));
     assert_eq!(second.pay("other", 6).await["do"], "send");
-    second.assert_payment_is_held(5).await;
+    assert_eq!(second.pay("pay", 5).await["do"], "send", "the state records the first one");
 }
 
 /// Returns a turn that has paid 5, and then raised an error.
@@ -112,29 +104,18 @@ async fn failed_turn() -> Function {
 }
 
 #[tokio::test]
-async fn the_payment_of_a_failed_turn_holds_an_identical_one_until_a_decision() {
-    for (answer, instruction) in [("keep", "kept"), ("send_also", "send")] {
-        let first = failed_turn().await;
-        Function::turn(&first.task).await.finish().await;
-        let mut third = Function::turn(&first.task).await;
-        third.assert_payment_is_held(5).await;
-        let paid_at = first.task.get("effects").await["effects"][0]["intended_at"].take();
-        let read = |view: &View| Ok(view.step(&StepId::new("pay").unwrap())?.status.clone());
-        let status = third.task.world.api.engine().query(&third.task.id(), read).await.unwrap();
-        let StepStatus::Held { hold } = status else { panic!("{status:?}") };
-        assert_eq!(hold.repeats.unwrap().at.rfc3339(), paid_at);
-        third.task.answer("own", "pay", answer).await;
-        let paid = third.task.pay("pay", 5).await;
-        assert_eq!(paid["do"], instruction);
-        assert_eq!(paid["receipt"] == 5, answer == "keep", "{paid}");
-        third.finish().await;
-        assert_eq!(Function::turn(&first.task).await.pay("pay", 5).await["do"], "send");
-        first.task.assert_state("failed").await;
-    }
+async fn the_payment_of_a_failed_turn_is_reused_once() {
+    let first = failed_turn().await;
+    Function::turn(&first.task).await.finish().await;
+    let mut third = Function::turn(&first.task).await;
+    third.assert_payment_is_reused(5).await;
+    third.finish().await;
+    assert_eq!(Function::turn(&first.task).await.pay("pay", 5).await["do"], "send");
+    first.task.assert_state("failed").await;
 }
 
 #[tokio::test]
-async fn the_payment_of_a_stopped_turns_completed_child_task_holds_an_identical_one() {
+async fn the_payment_of_a_stopped_turns_completed_child_task_is_reused() {
     let mut first = Function::first_turn().await;
     let mut child = first.child("agent", json!({}), "all").await;
     child.credit_succeeds("credit", 5).await;
@@ -144,13 +125,11 @@ async fn the_payment_of_a_stopped_turns_completed_child_task_holds_an_identical_
     first.clean_up("cancelled").await;
     let mut second = Function::turn(&first.task).await;
     let mut child = second.child("agent", json!({}), "all").await;
-    child.assert_credit_is_held("credit", json!({})).await;
-    let hold = child.task.get("steps/credit").await["hold"]["message"].to_string();
-    assert!(hold.contains("Answer `keep` if this call retries it"), "{hold}");
+    child.assert_credit_is_reused("credit", 5).await;
 }
 
 #[tokio::test]
-async fn the_payment_of_a_stopped_turns_detached_task_holds_an_identical_one() {
+async fn the_payment_of_a_stopped_turns_detached_task_is_reused() {
     for continues in [false, true] {
         let mut first = Function::first_turn().await;
         let mut detached = first.child("agent", json!({}), "none").await;
@@ -166,7 +145,7 @@ async fn the_payment_of_a_stopped_turns_detached_task_holds_an_identical_one() {
         second
             .child("other", json!({ "attempt": 2 }), "none")
             .await
-            .assert_payment_is_held(5)
+            .assert_payment_is_reused(5)
             .await;
     }
 }
@@ -182,13 +161,13 @@ async fn a_rewind_of_the_failed_turn_reuses_its_payment_without_a_hold() {
 }
 
 #[tokio::test]
-async fn a_turn_that_an_operator_completes_but_no_worker_saves_holds_the_next_payment() {
+async fn the_payment_of_a_turn_that_an_operator_completes_but_no_worker_saves_is_reused() {
     let mut first = Function::first_turn().await;
     first.pay("pay", 5).await;
     first.respond().await;
     first.fail_cleanup("completed").await;
     assert!(first.task.get("explain").await.to_string().contains("the state was not saved"));
-    Function::turn(&first.task).await.assert_payment_is_held(5).await;
+    Function::turn(&first.task).await.assert_payment_is_reused(5).await;
 }
 
 #[tokio::test]

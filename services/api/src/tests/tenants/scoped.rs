@@ -209,3 +209,24 @@ async fn a_request_is_repeated_only_if_the_same_one_was_sent() {
         main = task.claim("main").await;
     }
 }
+
+#[tokio::test]
+async fn a_request_is_repeated_if_another_task_has_used_its_once_key() {
+    let acme = Client::back_end().await.tenant("acme");
+    for is_repeated in [false, true] {
+        let (task, main) = acme.function(json!({})).await;
+        let mut refund = call("refund", 0, json!({ "usd": 5 }));
+        let options =
+            json!({ "approval": { "by": "user:u-1" }, "effect": "idempotent", "once": "refund" });
+        refund["step"] = with(refund["step"].take(), options);
+        task.make(&main, refund).await;
+        task.idle().await;
+        let token = json!({ "task": task.task, "can": ["answer"] });
+        let browser = acme.user("u-1", "").browser(token).await;
+        assert_eq!(browser.get("/v1/scope").await["requests"][0]["is_repeated"], is_repeated);
+        if !is_repeated {
+            browser.answer(&browser.request_id().await, "approve").await;
+            task.run("refund", json!({})).await;
+        }
+    }
+}

@@ -126,10 +126,15 @@ async fn a_fork_masks_the_requests_of_its_source() {
     task.request_effect("charge", &json!({ "card": CARD })).await;
     task.complete(&main, json!({})).await;
     let fork = task.fork(json!({ "from": "0" })).await;
-    fork.make(&fork.claim("main").await, charge(SSN)).await;
+    let main = fork.claim("main").await;
+    fork.make(&main, charge(SSN)).await;
     fork.request_effect("charge", &json!({ "card": SSN })).await;
     assert_eq!(fork.status("charge").await, "effect_changed");
     assert_masked(&shop, &fork, &["main", "charge"]).await;
+    assert_eq!(task.send("own", "DELETE", "", Value::Null).await.status, 409, "the fork needs it");
+    fork.ok("own", "stop", json!({})).await;
+    fork.complete(&main, json!({})).await;
+    fork.assert_state("cancelled").await;
     assert_eq!(task.send("own", "DELETE", "", Value::Null).await.status, 200);
     assert_masked(&shop, &fork, &["main", "charge"]).await;
 }
