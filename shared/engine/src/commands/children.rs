@@ -27,7 +27,7 @@ use standfast_domain::state::record::{
 pub use self::descendants::DescendantSummary;
 pub use self::leftovers::is_displaced;
 pub use self::results::ChildResult;
-use crate::commands::children::creation::{Family, start_children};
+use crate::commands::children::creation::{Creation, start_children};
 use crate::commands::children::detach::stop_or_detach_children;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
@@ -69,9 +69,9 @@ impl Engine {
     ) -> Result<bool, EngineError> {
         let Some(mut driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
         // The input may hold a long list, so it is read once for each round.
-        let (mut planned, mut family, mut moved) = (None, None, false);
+        let (mut planned, mut creation, mut moved) = (None, None, false);
         loop {
-            let progress = self.advance_children(task, step, &mut planned, &mut family).await?;
+            let progress = self.advance_children(task, step, &mut planned, &mut creation).await?;
             moved |= progress != Progress::Stalled;
             // A child task may have ended during this pass, even if that has changed nothing.
             if progress != Progress::Partial && driver.try_finish() {
@@ -85,7 +85,7 @@ impl Engine {
         task: &TaskId,
         step: &StepId,
         planned: &mut Option<(u32, Definition)>,
-        family: &mut Option<Family>,
+        creation: &mut Option<Creation>,
     ) -> Result<Progress, EngineError> {
         let own = self.read_children_step(task, step).await?;
         let Some(own) = own.filter(|it| it.children.needs_work()) else {
@@ -96,7 +96,7 @@ impl Engine {
         }
         if planned.as_ref().is_none_or(|(round, _)| *round != own.round) {
             let definition = self.query(task, |view| view.definition_at(step, own.round).cloned());
-            (*planned, *family) = (Some((own.round, definition.await?)), None);
+            (*planned, *creation) = (Some((own.round, definition.await?)), None);
         }
         let Some((_, definition)) = planned else { return Ok(Progress::Stalled) };
         Ok(match (own.header.phase, own.children.join) {
@@ -105,7 +105,7 @@ impl Engine {
                 Progress::Stalled
             }
             (Phase::Main, JoinStatus::Waiting) => {
-                start_children(self, task, definition, &own, family).await?
+                start_children(self, task, definition, &own, creation).await?
             }
             (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
                 if own.children.started < own.children.total =>
@@ -114,7 +114,7 @@ impl Engine {
                 // they can be stopped.
                 match self.command_children(task, step, ChildrenCommand::Cut).await? {
                     Progress::Stalled => {
-                        start_children(self, task, definition, &own, family).await?
+                        start_children(self, task, definition, &own, creation).await?
                     }
                     progress => progress,
                 }

@@ -15,7 +15,6 @@ use standfast_domain::rules::{Command, TreeCommand};
 use standfast_domain::state::index::{parse_linked_task, task_range};
 use standfast_domain::state::record::{Header, Key, Record, StopMode};
 
-pub(crate) use self::gaps::Gap;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 

@@ -55,7 +55,7 @@ pub(crate) fn share(
 }
 
 /// Returns the lease of a step's child tasks, and their `ParentLink::leases_from`.
-pub fn child_lease(
+pub(crate) fn child_lease(
     parent: &View,
     plan: &ChildrenPlan,
     share: &Amounts,

@@ -4,6 +4,7 @@
 //! current records, so a repetition changes nothing.
 
 pub(crate) mod continuation;
+pub mod gaps;
 pub(crate) mod replacement;
 pub(crate) mod successor;
 
@@ -25,10 +26,10 @@ pub use self::continuation::awaited_generation;
 pub use self::replacement::{
     ChildRestart, cancelled_again, carried_back, child_restart, collect_cancellations,
     count_rewound_effects, describe_cancellation, detached_tasks, is_cancelled_rerun,
-    is_collected_by_rewind, is_uncollected, needs_detached, needs_replaced, outlives_replacement,
-    replaced_tasks, rewound_effects, sources_of_calls,
+    is_collected_by_rewind, is_uncollected, needs_detached, needs_mark, needs_replaced,
+    outlives_replacement, replaced_tasks, rewound_effects, sources_of_calls,
 };
-pub use self::successor::{Successor, after_turn, child_lineage, job_lease, successor};
+pub use self::successor::{Successor, after_turn, job_lease, successor};
 pub(crate) use crate::rules::effects::manual::covered_parent_steps;
 
 /// A command that links a task to the other tasks of its job.

@@ -306,7 +306,7 @@ fn reruns(view: &View) -> Result<Vec<TaskId>, DecideError> {
 }
 
 /// Returns the lineage of the tasks that a step starts, unless they need none.
-pub fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, DecideError> {
+pub(crate) fn child_lineage(parent: &View, step: &StepId) -> Result<Option<Lineage>, DecideError> {
     let (header, definition) = (parent.header()?, parent.definition(step)?);
     let own = header.lineage();
     let mut lineage = Lineage {

@@ -7,6 +7,7 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::Submission;
+use standfast_domain::rules::lineage::gaps::Gap;
 use standfast_domain::rules::lineage::{detached_tasks, is_collected_by_rewind};
 use standfast_domain::state::event::Change;
 use standfast_domain::state::record::{ChildPosition, Definition};
@@ -14,7 +15,6 @@ use tokio::sync::OnceCell;
 
 use super::predecessors::{EarlierTasks, Predecessors};
 use crate::commands::fork::read_changes;
-use crate::commands::lineage::Gap;
 use crate::ports::StoreError;
 use crate::queries::verify::LogFold;
 use crate::{Engine, EngineError};

@@ -158,10 +158,9 @@ pub(super) async fn inherit(
     let is_unlisted = |task: &&TaskId| cancelled.is_none_or(|it| it.task != **task);
     for task in predecessors.iter().rev().take_while(is_unlisted) {
         let last = engine.latest_task(task).await?;
-        how = match engine.query(&last, |view| child_restart(view, plan, step, restart)).await {
+        let decide = |view: &View| child_restart(view, Some(task) == nearest, plan, step, restart);
+        how = match engine.query(&last, decide).await {
             Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => None,
-            // Another task has run since, so its results may be outdated.
-            Ok(Some(ChildRestart::Resume)) if Some(task) != nearest => Some(ChildRestart::Afresh),
             how => how?,
         };
         if how.is_some() {

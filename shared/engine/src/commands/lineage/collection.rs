@@ -7,7 +7,7 @@ use standfast_domain::error::DecideError;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::rules::lineage::{
-    Collection, LineageCommand, carried_back, collect_cancellations, is_uncollected,
+    Collection, LineageCommand, carried_back, collect_cancellations, is_uncollected, needs_mark,
     replaced_tasks, rewound_effects,
 };
 use standfast_domain::state::record::{CarriedState, Header, Key, Phase, Record, TaskState};
@@ -205,14 +205,7 @@ impl Engine {
             }
             let mut is_open = !header.state.is_final();
             let mut is_collecting = header.lineage().is_collecting;
-            let has_work = header.effects + header.children > 0
-                || header.has_superseded
-                || header.state == TaskState::Cancelled;
-            let is_marked = header.lineage().chain.is_some()
-                || header.turn().is_some()
-                || (replaced.is_collected && has_work)
-                || (is_open && !header.is_child);
-            if is_marked && header.lineage().superseded.is_none() {
+            if needs_mark(header, replaced) {
                 let mark = LineageCommand::Supersede(task.clone(), replaced.round);
                 self.command_lineage(member, mark).await?;
                 // A concurrent rewind may have reopened it and changed its child tasks.

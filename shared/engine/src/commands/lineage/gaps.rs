@@ -1,5 +1,4 @@
-//! Refuses a command that could repeat effects which are unknown, because their tasks no longer
-//! exist.
+//! Searches the tasks that a command replaces for a [`Gap`].
 
 use std::collections::BTreeSet;
 
@@ -7,6 +6,9 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
+use standfast_domain::rules::lineage::gaps::{
+    Gap, REPLACED_GENERATIONS_MAX, depends_on, require_known_outcomes,
+};
 use standfast_domain::rules::lineage::{LineageCommand, is_uncollected, sources_of_calls};
 use standfast_domain::rules::{Command, DecisionContext, RewindRequest, RewindTarget, decide};
 use standfast_domain::state::record::{Header, Key, Record};
@@ -17,46 +19,15 @@ use crate::commands::fork::find_unrecorded_effect;
 use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
-/// The most generations that one rewind or fork replaces. It holds all their headers in memory.
-const REPLACED_GENERATIONS_MAX: usize = 10_000;
-
 /// How long the replaced tasks of a confirmed rewind are retained at least. Once the rewind is
 /// committed, retention sees that they are needed.
 const REWIND_RETENTION: Span = Span::from_secs(600);
-
-/// Why the work of some tasks cannot be replaced.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Gap {
-    #[error(
-        "it depends on the budget or the side effects of task {0}, which has been deleted; submit \
-         a new task"
-    )]
-    Owner(TaskId),
-    #[error(
-        "task {0}, which it had started, has been deleted, so its side effects are unknown and \
-         could be repeated; submit a new task"
-    )]
-    Started(TaskId),
-    #[error("more than {REPLACED_GENERATIONS_MAX} generations follow it; use a later one")]
-    Generations,
-}
 
 /// A task to visit, and whether it is known to have been created.
 type Started = (TaskId, bool);
 
 /// An ended task, and when retention deletes it.
 type Expiring = (TaskId, Time);
-
-/// Rejects the replacement of a generation that waits for a finding about one of its effects.
-fn require_known_outcomes((task, header): (TaskId, Header)) -> Result<(), CommandRejection> {
-    if header.effects_unresolved == 0 || (header.blocked == 0 && !header.state.is_final()) {
-        return Ok(());
-    }
-    let later = if header.turn().is_some() { "the later turn" } else { "its continuation" };
-    Err(CommandRejection::RewindRefused(format!(
-        "{later} {task} has an uncertain side effect; resolve that first: standfast explain {task}"
-    )))
-}
 
 impl Engine {
     /// Rejects a rewind unless all tasks that it replaces or depends on exist. Returns those
@@ -72,13 +43,14 @@ impl Engine {
             return Err(CommandRejection::RewindRefused(why).into());
         }
         if header.continued().is_some() {
-            require_known_outcomes(self.latest_generation(task, header).await?)?;
+            let (latest, header) = self.latest_generation(task, header).await?;
+            require_known_outcomes(&latest, &header)?;
         }
         if let Some(turn) = header.turn() {
             for later in self.later_turns(turn).await? {
                 self.read_header(&later)
                     .await?
-                    .map_or(Ok(()), |it| require_known_outcomes((later, it)))?;
+                    .map_or(Ok(()), |it| require_known_outcomes(&later, &it))?;
             }
         }
         let (mut replaced, turns) = (Vec::new(), self.rewound_turns(task).await?);
@@ -91,7 +63,7 @@ impl Engine {
         let owners = [lineage.budgets.as_slice(), &lineage.ledgers, &sources].concat();
         let mut expiring = Vec::new();
         match self.scan_for_gap(&owners, &replaced, &mut expiring).await? {
-            Some(gap) => Err(CommandRejection::RewindRefused(gap.to_string()).into()),
+            Some(gap) => Err(CommandRejection::from(gap).into()),
             None => Ok(expiring),
         }
     }
@@ -106,8 +78,7 @@ impl Engine {
         for (task, _) in tasks.into_iter().filter(|(_, at)| *at < until) {
             match self.command_lineage(&task, LineageCommand::Retain(until)).await {
                 Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => {
-                    let why = Gap::Started(task).to_string();
-                    return Err(CommandRejection::RewindRefused(why).into());
+                    return Err(CommandRejection::from(Gap::Started(task)).into());
                 }
                 retained => retained?,
             };
@@ -151,14 +122,7 @@ impl Engine {
         task: &TaskId,
         replaced: &ReplacedTasks,
     ) -> Result<bool, EngineError> {
-        // Kept and adopted calls do not run again. A restarted child task also reads tasks that
-        // earlier rewinds have replaced, and whose effects are in a ledger already.
-        let was_checked = match replaced.parent.task == *task {
-            true => replaced.round > 0,
-            false if replaced.is_required => true,
-            false => self.query(task, |view| Ok(view.meta()?.forked_from.is_some())).await?,
-        };
-        if !replaced.is_collected || !was_checked {
+        if !self.query(task, |view| depends_on(view, replaced)).await? {
             return Ok(true);
         }
         match self.find_gap(&[], std::slice::from_ref(replaced)).await? {
