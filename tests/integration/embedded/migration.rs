@@ -10,6 +10,7 @@ use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::commit::{Scope, StoredRecord};
 use standfast_domain::ids::Partition;
 use standfast_domain::state::format::FORMAT;
+use standfast_domain::state::ledger::HELD_ENTRIES;
 use standfast_engine::blobs::BlobStore;
 use standfast_engine::installation::{Installation, migration};
 use standfast_engine::ports::{BATCH_MAX, IndexRange, ListableStore, Store};
@@ -31,6 +32,8 @@ struct Contents {
     /// The other records, with their versions.
     records: BTreeMap<(Scope, String), StoredRecord>,
     events: BTreeMap<Scope, Vec<Vec<u8>>>,
+    /// The records of the effect ledgers. Each migration gives them new versions.
+    ledgers: BTreeMap<(Scope, String), Vec<u8>>,
     /// By index and member.
     entries: BTreeSet<(String, String)>,
 }
@@ -47,9 +50,15 @@ fn copy_of_sample(format: u32) -> (tempfile::TempDir, Arc<RedbStore>) {
 async fn contents(store: &RedbStore) -> Contents {
     let (inventory, mut all) = (store.inventory().await.unwrap(), Contents::default());
     for scope in inventory.scopes {
-        let records = store.read_records(&scope).await.unwrap().into_iter();
-        all.records.extend(records.map(|(field, record)| ((scope.clone(), field), record)));
-        all.events.insert(scope.clone(), store.read_events(&scope, 0, BATCH_MAX).await.unwrap());
+        for (field, record) in store.read_records(&scope).await.unwrap() {
+            if field.starts_with("ledger/") {
+                all.ledgers.insert((scope.clone(), field), record.bytes.to_vec());
+            } else {
+                all.records.insert((scope.clone(), field), record);
+            }
+        }
+        let events = store.read_events(&scope, 0, BATCH_MAX).await.unwrap();
+        all.events.extend((!events.is_empty()).then_some((scope, events)));
     }
     for (index_scope, index) in inventory.indexes {
         let first = IndexRange::first_page(Partition::all().next().unwrap(), &index);
@@ -78,10 +87,15 @@ async fn migrated(format: u32) -> Contents {
 }
 
 #[tokio::test]
-async fn a_migration_only_marks_the_installation_and_adds_the_missing_entries() {
+async fn a_migration_only_marks_the_installation_and_adds_the_missing_entries_and_ledgers() {
     for (format, index, count) in SAMPLES {
         let mut before = contents(&copy_of_sample(format).1).await;
         let mut after = migrated(format).await;
+        let held = after.entries.extract_if(.., |(index, _)| index == HELD_ENTRIES).count();
+        let ledgers = std::mem::take(&mut after.ledgers).into_keys();
+        let effects = ledgers.filter(|(_, field)| field.starts_with("ledger/entry/")).count();
+        let has_effects = before.records.keys().any(|(_, field)| field.starts_with("effect"));
+        assert_eq!((held, effects > 0), (effects, has_effects), "format {format}");
         let added = Vec::from_iter(after.entries.extract_if(.., |it| !before.entries.contains(it)));
         assert!(added.iter().all(|(name, _)| name.starts_with(index)), "{added:?}");
         assert_eq!(added.iter().filter(|(name, _)| name == index).count(), count, "{added:?}");

@@ -135,31 +135,12 @@ async fn a_key_that_a_child_task_has_returned_is_reused_from_a_data_directory_in
 }
 
 #[tokio::test]
-async fn a_failed_child_tasks_payment_is_held_in_a_data_directory_in_format_22() {
-    let place = tempfile::tempdir().unwrap();
-    let directory = place.path();
-    let _processes = serve_refunds(directory, "format-22").await;
-    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
-    let find = |state: &str, kind: &str| {
-        let page = binary::run_json(directory, &["list", "--state", state, "--kind", kind], &[0]);
-        page["tasks"][0]["id"].as_str().map(str::to_owned)
-    };
-    let task = find("waiting", "job").unwrap();
-    run(&["signal", "again", "--task", &task]);
-    let child = wait::until("the repeat", async || {
-        let listed = run(&["children", &task]);
-        let line = listed.lines().find(|it| it.contains("blocked"))?;
-        line.split_whitespace().find(|it| it.len() == task.len()).map(str::to_owned)
-    })
-    .await;
-    run(&["answer", &format!("{child}/refund-1"), "keep"]);
-    wait::until("the result", async || find("completed", "job")).await;
-    assert_eq!(run(&["result", &task]).trim(), "true");
-    assert!(run(&["verify", &task]).contains("the hash chain is intact"));
+async fn a_failed_child_tasks_receipt_is_taken_in_a_data_directory_in_format_22() {
+    assert_eq!(result_of_job("format-22", Some("again")).await, json!(true));
 }
 
 #[tokio::test]
-async fn an_unsaved_turns_payment_is_held_in_a_data_directory_in_format_23() {
+async fn an_unsaved_turns_receipt_is_taken_in_a_data_directory_in_format_23() {
     let place = tempfile::tempdir().unwrap();
     let directory = place.path();
     let _processes = serve_refunds(directory, "format-23").await;
@@ -170,14 +151,12 @@ async fn an_unsaved_turns_payment_is_held_in_a_data_directory_in_format_23() {
     };
     assert!(run(&["verify", &find("cancelled").unwrap()]).contains("the hash chain is intact"));
     run(&["conversation", "send", "chat", "k", "--payload", "5", "--no-wait"]);
-    let turn = wait::until("the repeat", async || find("blocked")).await;
-    run(&["answer", &format!("{turn}/refund-1"), "keep"]);
-    wait::until("the result", async || find("completed")).await;
+    let turn = wait::until("the result", async || find("completed")).await;
     assert_eq!(run(&["result", &turn]).trim(), r#""paid by the old build""#);
 }
 
 #[tokio::test]
-async fn a_repeated_detached_payment_is_held_in_a_data_directory_in_format_24() {
+async fn a_repeated_detached_task_pays_once_in_a_data_directory_in_format_24() {
     let place = tempfile::tempdir().unwrap();
     let directory = place.path();
     let _processes = serve_refunds(directory, "format-24").await;
@@ -188,11 +167,11 @@ async fn a_repeated_detached_payment_is_held_in_a_data_directory_in_format_24() 
         assert!(run(&["verify", task]).contains("the hash chain is intact"));
         run(&["signal", "go", "--task", task]);
     }
-    let is_in = |state: &str| run(&["list", "--state", state]).contains(second).then_some(());
-    wait::until("the repeat", async || is_in("blocked")).await;
-    run(&["answer", &format!("{second}/refund-1"), "keep"]);
-    wait::until("the result", async || is_in("completed")).await;
-    assert_eq!(run(&["result", second]).trim(), r#""paid by the new build""#);
+    let payments = [second, first].map(|task| {
+        assert_eq!(run(&["result", task]).trim(), r#""paid by the new build""#);
+        run(&["events", task]).matches("effect_intended").count()
+    });
+    assert_eq!(payments.iter().sum::<usize>(), 1);
 }
 
 #[tokio::test]
@@ -256,6 +235,36 @@ async fn a_function_keeps_its_clock_seed_and_large_values_in_a_data_directory_in
     let result: Value = serde_json::from_str(&run(&["result", task])).unwrap();
     assert_eq!(result, json!([300_000, 270_000]));
     assert!(run(&["verify", task]).contains("the hash chain is intact"));
+}
+
+#[tokio::test]
+async fn a_task_that_was_rewound_in_format_24_takes_its_receipts() {
+    let expected =
+        ["5 paid by the old build", "7 paid by the old build", "5 paid by the new build"];
+    assert_eq!(result_of_job("format-24-rewound", None).await, json!(expected));
+}
+
+#[tokio::test]
+async fn the_ledger_and_once_keys_apply_in_a_data_directory_in_format_28() {
+    let expected =
+        ["5 paid by the old build", "5 paid by the new build", "A-17 closed by the old build"];
+    assert_eq!(result_of_job("format-28", Some("again")).await, json!(expected));
+}
+
+/// Lets the task `job` of a sample finish, and verifies it.
+async fn result_of_job(format: &str, signal: Option<&str>) -> Value {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _processes = serve_refunds(directory, format).await;
+    let run = |arguments: &[&str]| output_text(&binary::run(directory, arguments));
+    let page = binary::run_json(directory, &["list", "--kind", "job"], &[0]);
+    let task = page["tasks"][0]["id"].as_str().unwrap();
+    if let Some(signal) = signal {
+        run(&["signal", signal, "--task", task]);
+    }
+    let result = serde_json::from_str(&run(&["result", task])).unwrap();
+    assert!(run(&["verify", task]).contains("the hash chain is intact"));
+    result
 }
 
 /// Starts a server on a copy of a sample, and the sample's worker.
