@@ -56,7 +56,7 @@ def plan(shape: str, size: int) -> dict[str, Any]:
 class Server(ExitStack):
     """`standfast dev` in a temporary folder, with one Python worker."""
 
-    def __init__(self, binary: Path) -> None:
+    def __init__(self, binary: Path, work: Callable[[str, str, Any], None] = run_worker) -> None:
         super().__init__()
         folder = self.enter_context(tempfile.TemporaryDirectory())
         env = {k: v for k, v in os.environ.items() if not k.startswith("STANDFAST_")}
@@ -76,7 +76,7 @@ class Server(ExitStack):
             time.sleep(0.1)
         self._finished = multiprocessing.Semaphore(0)
         arguments = (self._url, self._token, self._finished)
-        worker = multiprocessing.Process(target=run_worker, args=arguments)
+        worker = multiprocessing.Process(target=work, args=arguments)
         worker.start()
         self.callback(worker.kill)
 
@@ -90,8 +90,12 @@ class Server(ExitStack):
     def run(self, path: str, body: Any) -> str:
         """Creates a task and waits until its chain has run."""
         task: str = self.request(path, body)["id"]
-        self._finished.acquire()
+        self.wait()
         return task
+
+    def wait(self) -> None:
+        """Waits until the worker releases its semaphore."""
+        self._finished.acquire()
 
     def cpu_seconds(self) -> float:
         fields = Path(f"/proc/{self._process.pid}/stat").read_text().rsplit(")", 1)[1].split()
