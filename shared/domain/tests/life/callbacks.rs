@@ -25,9 +25,13 @@ fn make(function: &mut Function, plan: StepPlan, seen: u32) {
     function.call("main", NewCall { plan, call: position, ..call("unused", "work") });
 }
 
-fn send(function: &mut Function, class: EffectClass) {
+fn call_send(function: &mut Function, class: EffectClass) {
     let plan = StepPlan { with: json!({ "url": PATH }), ..step("send", &[]) };
     make(function, if class == EffectClass::None { plan } else { effect(class, plan) }, 1);
+}
+
+fn send(function: &mut Function, class: EffectClass) {
+    call_send(function, class);
     function.world.work("send", done());
 }
 
@@ -62,9 +66,10 @@ fn the_reply_is_kept_if_the_request_is() {
 }
 
 #[test]
-fn the_reply_is_kept_if_the_request_is_repeated_under_the_same_key() {
+fn the_reply_is_kept_if_the_request_takes_its_receipt() {
     let mut function = rewound(EffectClass::Idempotent, "send");
-    send(&mut function, EffectClass::Idempotent);
+    call_send(&mut function, EffectClass::Idempotent);
+    assert_eq!(function.world.status_name("send"), "succeeded");
     assert_eq!(wait(&mut function), "succeeded");
 }
 

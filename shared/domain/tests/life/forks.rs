@@ -8,7 +8,7 @@ use standfast_domain::state::record::{MAIN_EFFECT, TaskState};
 use crate::model::drive::success;
 use crate::model::harness::DomainHarness;
 use crate::model::plans::{effect, id, step, undo};
-use crate::rewinds::{planned_as, rewind, to};
+use crate::rewinds::rewind;
 use crate::scenarios::{broken, done, start_task, with};
 
 #[test]
@@ -59,16 +59,12 @@ fn a_fork_reuses_the_key_and_receipt_but_not_the_undo_of_an_effect() {
     assert_eq!(world.claim(0, "mail", "w1"), Ok(true));
     let at = world.attempt_of("mail");
     assert_eq!(world.intend(0, &at, MAIN_EFFECT, EffectClass::Irreversible), Ok(true));
-    let refused = world.fork(|_| {}).err();
-    assert!(matches!(refused, Some(CommandRejection::ForkRefused(_))), "{refused:?}");
     assert_eq!(world.confirm(0, &at, MAIN_EFFECT), Ok(true));
     let key =
         world.effect("mail", MAIN_EFFECT).expect("sent").key(&world.task, &id("mail"), "main");
 
     let mut fork = world.fork(|_| {}).expect("a fork");
-    let known = fork.effect("mail", MAIN_EFFECT).expect("known");
-    assert_eq!(known.key(&fork.task, &id("mail"), "main"), key);
-    assert_eq!((fork.header().confirmations, fork.status_name("mail")), (0, "ready"));
+    assert_eq!(fork.status_name("mail"), "ready");
     assert_eq!(fork.claim(0, "mail", "w1"), Ok(true));
     let at = fork.attempt_of("mail");
     assert_eq!(
@@ -76,7 +72,9 @@ fn a_fork_reuses_the_key_and_receipt_but_not_the_undo_of_an_effect() {
         Ok(true),
         "the receipt is reused"
     );
-    assert!(fork.effect("mail", MAIN_EFFECT).is_some_and(|effect| effect.is_confirmed()));
+    let taken = fork.effect("mail", MAIN_EFFECT).expect("taken");
+    assert!(taken.is_confirmed());
+    assert_eq!((taken.key(&fork.task, &id("mail"), "main"), fork.header().confirmations), (key, 0));
     assert_eq!(fork.complete(0, at, done()), Ok(true));
     fork.settle(0);
     fork.work("end", done());
@@ -118,26 +116,44 @@ fn a_fork_with_a_changed_request_is_held() {
 
     let other = serde_json::json!({ "to": "somebody else" });
     let mut fork = world.fork(|plan| plan.steps[0].with = other).expect("a fork");
+    intend_mail(&mut fork, EffectClass::Irreversible);
     assert_eq!(fork.held(), [(id("mail"), HoldReason::EffectChanged)]);
     assert_eq!(fork.answer(Some("mail"), Answer::SendAlso), Ok(true));
-    let known = fork.effect("mail", MAIN_EFFECT).expect("known");
-    assert_eq!((known.generation, known.origin), (2, None), "not inherited");
+    intend_mail(&mut fork, EffectClass::Irreversible);
+    let sent = fork.effect("mail", MAIN_EFFECT).expect("sent");
+    assert_eq!(sent.key(&fork.task, &id("mail"), "main"), format!("{}/mail/main/1", fork.task));
+}
+
+fn intend_mail(world: &mut DomainHarness, class: EffectClass) {
+    assert_eq!(world.claim(0, "mail", "w1"), Ok(true));
+    let at = world.attempt_of("mail");
+    assert_eq!(world.intend(0, &at, MAIN_EFFECT, class), Ok(true));
 }
 
 #[test]
-fn an_inherited_effect_that_did_not_happen_gets_the_key_of_the_fork() {
+fn a_fork_waits_while_its_source_is_sending_the_same_request() {
+    let mut world = start_task(vec![mail()]);
+    intend_mail(&mut world, EffectClass::Irreversible);
+
+    let mut fork = world.fork(|_| {}).expect("a fork");
+    intend_mail(&mut fork, EffectClass::Irreversible);
+    assert_eq!(fork.held(), [(id("mail"), HoldReason::CancelledCall)]);
+    assert_eq!(fork.effect("mail", MAIN_EFFECT), None);
+}
+
+#[test]
+fn a_fork_is_held_while_the_same_request_of_its_source_is_uncertain() {
     let mut world = start_task(vec![effect(EffectClass::Checkable, step("mail", &[]))]);
-    assert_eq!(world.claim(0, "mail", "w1"), Ok(true));
+    intend_mail(&mut world, EffectClass::Checkable);
     let at = world.attempt_of("mail");
-    assert_eq!(world.intend(0, &at, MAIN_EFFECT, EffectClass::Checkable), Ok(true));
     assert_eq!(world.complete(0, at, broken()), Ok(true));
 
     let mut fork = world.fork(|_| {}).expect("a fork");
-    let inherited = fork.effect("mail", MAIN_EFFECT).expect("known");
-    assert!(inherited.origin.is_some());
-    fork.now = fork.now.max(inherited.settled_by);
-    assert_eq!(fork.answer(Some("mail"), Answer::NotHappened), Ok(true));
-    assert_eq!(fork.effect("mail", MAIN_EFFECT).expect("known").origin, None);
+    intend_mail(&mut fork, EffectClass::Checkable);
+    assert_eq!(fork.held(), [(id("mail"), HoldReason::EffectChanged)]);
+    assert_eq!(fork.answer(Some("mail"), Answer::SendAlso), Ok(true));
+    intend_mail(&mut fork, EffectClass::Checkable);
+    assert_eq!(fork.effect("mail", MAIN_EFFECT).expect("sent").origin, None);
 }
 
 #[test]
@@ -227,7 +243,7 @@ fn a_step_that_is_added_after_a_rewind_does_not_get_the_inherited_result() {
 }
 
 #[test]
-fn a_fork_is_not_rewound_or_forked_before_it_has_restored_its_effects() {
+fn a_fork_that_is_rewound_before_it_has_restored_an_effect_takes_its_receipt() {
     let mut world = start_task(vec![step("think", &[]), step("end", &["think"])]);
     world.work("think", success(vec![step("look", &[])]));
     world.work("look", success(vec![mail()]));
@@ -235,16 +251,13 @@ fn a_fork_is_not_rewound_or_forked_before_it_has_restored_its_effects() {
 
     let mut fork = world.fork(after_new_step).expect("a fork");
     fork.work("new", broken());
-    let refusals = (planned_as(&mut fork, to(Some("new"))).err(), fork.fork_at_beginning().err());
-    let (Some(CommandRejection::RewindRefused(why)), Some(CommandRejection::ForkRefused(same))) =
-        refusals
-    else {
-        panic!("{refusals:?}")
-    };
-    assert!(why.starts_with("step `mail` has yet to be restored") && why == same, "{why}");
-
-    assert_eq!(fork.answer(Some("new"), Answer::Retry), Ok(true));
+    rewind(&mut fork, Some("new"));
     fork.work("new", done());
-    let plan = planned_as(&mut fork, to(Some("new"))).expect("a preview");
-    assert_eq!(Vec::from_iter(plan.effects.iter().map(|it| it.step.as_str())), ["mail"]);
+    fork.work("think", success(vec![mail()]));
+    assert_eq!(fork.claim(0, "mail", "w1"), Ok(true));
+    let at = fork.attempt_of("mail");
+    assert!(fork.intend(0, &at, MAIN_EFFECT, EffectClass::Irreversible).is_ok());
+    let taken = fork.effect("mail", MAIN_EFFECT).expect("taken");
+    assert!(taken.is_confirmed());
+    assert_eq!(taken.key(&fork.task, &id("mail"), "main"), format!("{}/mail/main/1", world.task));
 }

@@ -216,7 +216,7 @@ fn a_failed_completion_check_upholds_invariants() {
 
 #[test]
 fn an_irreversible_effect_is_resent_only_by_an_operators_decision() {
-    check(scenarios::irreversible, 3356);
+    check(scenarios::irreversible, 4027);
 }
 
 #[test]
@@ -246,12 +246,12 @@ fn an_idempotent_effect_upholds_invariants() {
 
 #[test]
 fn a_changed_effect_is_sent_only_by_an_operators_decision() {
-    check(scenarios::changed, 2400);
+    check(scenarios::changed, 2868);
 }
 
 #[test]
 fn a_drain_lets_attempts_finish_and_yields_to_a_stronger_stop() {
-    check(scenarios::drained, 1545);
+    check(scenarios::drained, 1621);
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn confirmed_effects_are_undone_once_in_reverse_order() {
 
 #[test]
 fn a_failed_undo_waits_for_an_operator() {
-    check(scenarios::undo_failed, 2950);
+    check(scenarios::undo_failed, 2828);
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn a_pause_suspends_timers_and_is_ended_by_a_stop() {
 
 #[test]
 fn child_tasks_join_once() {
-    check(scenarios::family, 1829);
+    check(scenarios::family, 1867);
 }
 
 #[test]

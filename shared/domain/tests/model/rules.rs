@@ -7,6 +7,7 @@ use standfast_domain::ids::StepId;
 use standfast_domain::state::event::{Change, Event};
 use standfast_domain::state::index::{IndexEntry, TIMERS, WORK, entries};
 use standfast_domain::state::invariants::violations;
+use standfast_domain::state::ledger::{HELD_ENTRIES, LedgerKey};
 use standfast_domain::state::record::{
     Key, NotAppliedReason, Phase, Record, StepGroup, StepStatus,
 };
@@ -190,6 +191,12 @@ impl ModelScenario {
                 Key::Step(step) => state.records.contains_key(&Key::Claim(step.clone())),
                 _ => false,
             };
+            if let Key::Ledger(ledger, LedgerKey::Entry(entry)) = key {
+                wanted.insert((
+                    HELD_ENTRIES.to_owned(),
+                    format!("{}|{ledger}|{}", self.task, entry.0),
+                ));
+            }
             let own = entries(&self.task, key, &kept.record).into_iter();
             wanted.extend(own.filter(|(index, _)| !claimed || !index.starts_with("ready:")));
         }

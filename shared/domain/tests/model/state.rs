@@ -18,6 +18,7 @@ use standfast_domain::commit::{Commit, CommitId, Guard};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::index::IndexEntry;
 use standfast_domain::state::invariants::Records;
+use standfast_domain::state::ledger::LedgerRecord;
 use standfast_domain::state::outcome::FailureClass;
 use standfast_domain::state::record::{
     Claim, EffectStatus, FIRST_HASH, Gate, Header, Key, Record, StepStatus,
@@ -147,7 +148,9 @@ impl ModelState {
         let changed: Vec<_> = view.changes().filter(|(_, before, now)| before != now).collect();
         let named = changed.iter().map(|(key, _, now)| (key.field(), now.is_some()));
         let written = commit.writes.iter().map(|(field, bytes)| (field.clone(), bytes.is_some()));
-        assert!(named.eq(written), "a commit writes what has changed");
+        let replaced = commit.replacements().map(|(_, field, _)| (field.to_owned(), true));
+        let written = BTreeSet::from_iter(written.chain(replaced));
+        assert_eq!(BTreeSet::from_iter(named), written, "a commit writes what has changed");
         let records = Arc::make_mut(&mut self.records);
         for (key, _, now) in changed {
             match now {
@@ -185,6 +188,7 @@ impl ModelState {
     /// Sets the cache of a process, and recomputes the fingerprints of both caches.
     pub fn cache(&mut self, process: usize, mut view: View) {
         view.forget(&Key::Owner); // no scenario's commands read it
+        view.forget_announcements();
         self.views[process] = Arc::new(view);
         self.cached = [0, 1].map(|process| self.print_of_cache(process));
     }
@@ -209,7 +213,8 @@ impl ModelState {
     pub fn is_current(&self, process: usize) -> bool {
         let view = &self.views[process];
         let same = |(key, kept): (&Key, &Arc<ModelRecord>)| view.version(key) == Some(kept.version);
-        self.records.iter().filter(|(key, _)| **key != Key::Owner).all(same)
+        let is_cached = |key: &Key| !matches!(key, Key::Owner | Key::Ledger(..) | Key::Rewound(_));
+        self.records.iter().filter(|(key, _)| is_cached(key)).all(same)
     }
 
     /// Returns true if a process has cached the current header, as the last one to log a commit
@@ -355,6 +360,12 @@ fn record_fingerprint(key: &Key, record: &Record) -> u64 {
             }
         }
         Record::Confirmation(landing) => landing.at = Time(0),
+        Record::Ledger(record) => {
+            if let LedgerRecord::Entry(entry) = &mut **record {
+                entry.at = Time(0);
+                entry.holders.iter_mut().for_each(|holder| holder.at = Time(0));
+            }
+        }
         Record::Effects(effects) => {
             for effect in effects.values_mut() {
                 effect.intended_at = Time(0);

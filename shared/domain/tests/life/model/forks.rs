@@ -18,7 +18,7 @@ impl DomainHarness {
         self.fork_from(edit, true)
     }
 
-    /// Forks the task from before its first step, so that only effects are inherited.
+    /// Forks the task from before its first step, so that no result is inherited.
     pub fn fork_at_beginning(&mut self) -> Result<Self, CommandRejection> {
         self.fork_from(|_| {}, false)
     }
@@ -28,8 +28,9 @@ impl DomainHarness {
         edit: impl FnOnce(&mut Plan),
         keeps_results: bool,
     ) -> Result<Self, CommandRejection> {
-        let id = TaskId::random([8; 16]);
+        let id = TaskId::child(&self.task, ["fork"]);
         let mut view = view_of(&self.task, &self.store.records());
+        self.store.load_ledger(&mut view);
         let PlanOfTask { mut plan, templated, named_in_if } = evaluate_on(&mut view, plan_of)?;
         edit(&mut plan);
         let task = self.task.clone();
@@ -48,7 +49,8 @@ impl DomainHarness {
         let submission =
             Submission { templated, named_in_if, inherited, ..plans::submission(plan) };
         let watch = HistoryChecker::inheriting(&submission, &self.history_checker);
-        let mut fork = Self::watched(id, submission, watch, self.seed, self.soft_max);
+        let store = self.store.beside(&self.task);
+        let mut fork = Self::watched(id, submission, watch, store, self.seed, self.soft_max);
         fork.now = self.now;
         Ok(fork)
     }

@@ -51,7 +51,14 @@ impl DomainHarness {
     /// Submits a plan.
     pub fn new(submission: Submission, seed: u64, soft_max: usize) -> Self {
         let watch = HistoryChecker::new(&submission);
-        Self::watched(TaskId::random([7; 16]), submission, watch, seed, soft_max)
+        Self::watched(
+            TaskId::random([7; 16]),
+            submission,
+            watch,
+            ModelStore::default(),
+            seed,
+            soft_max,
+        )
     }
 
     /// Like `new`, with a given task ID and history checker.
@@ -59,11 +66,12 @@ impl DomainHarness {
         task: TaskId,
         submission: Submission,
         watch: HistoryChecker,
+        store: ModelStore,
         seed: u64,
         soft_max: usize,
     ) -> Self {
         let views = [View::new(task.clone()), View::new(task.clone())];
-        let (store, now) = (ModelStore::default(), Time(1_000_000));
+        let now = Time(1_000_000);
         let mut world = Self {
             task,
             store,
@@ -97,6 +105,7 @@ impl DomainHarness {
 
     /// Runs as many commands of a batch as fit in one commit.
     fn commit(&mut self, process: usize, batch: &[Command]) -> Vec<CommandResult> {
+        self.views[process].forget_announcements();
         let mut fresh = self.views[process].is_empty();
         for _ in 0..200 {
             self.commits += 1;

@@ -236,6 +236,11 @@ impl HistoryChecker {
     fn effect(&mut self, change: &Change) {
         let trail = &self.history;
         let (step, name) = match change {
+            Change::RepeatDecided(it) if it.receipt_sha256.is_none() => {
+                // An operator has allowed the step to send its effect besides the earlier one.
+                self.effects.remove(&(it.step.clone(), it.name.clone()));
+                return;
+            }
             Change::EffectIntended { step, name, .. }
             | Change::EffectConfirmed { step, name, .. }
             | Change::EffectNotApplied { step, name, .. }
@@ -312,7 +317,7 @@ impl HistoryChecker {
     /// Checks that the indexes match the records. A ready step has no ready entry while it is
     /// claimed, or after its attempt ended in an ending task. An ended task may lack some entries.
     fn indexes(&self, task: &TaskId, store: &mut ModelStore, now: &Records) {
-        let mut wanted = BTreeSet::new();
+        let mut wanted = BTreeSet::from_iter(store.held_entries(task));
         for (key, record) in now {
             let claimed = match key {
                 Key::Step(step) => now.contains_key(&Key::Claim(step.clone())),

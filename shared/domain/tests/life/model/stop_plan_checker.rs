@@ -209,10 +209,11 @@ fn digests(task: &TaskId, before: &Records, now: &Records, events: &[Event]) {
     if !logged && !claims {
         assert!(same, "a heartbeat changes a plan: {events:#?}");
     }
-    // A step that a rewind reopens may be skipped again in the same commit.
-    let goes_back = events
-        .iter()
-        .any(|event| matches!(event.change, Change::TaskRewound(_) | Change::StepsRewound(_)));
+    // A reopened step may be skipped again, or answered by its receipt, in the same commit.
+    let has = |is: fn(&Change) -> bool| events.iter().any(|event| is(&event.change));
+    let goes_back = has(|it| matches!(it, Change::TaskRewound(_) | Change::StepsRewound(_)))
+        || (has(|it| matches!(it, Change::StepsRepeated { .. }))
+            && has(|it| matches!(it, Change::ReceiptReused { .. })));
     if !goes_back && events.iter().any(|event| changes_items(event, before, now)) {
         assert!(!same, "the digest did not change: {events:#?}");
     }

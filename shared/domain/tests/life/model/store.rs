@@ -6,13 +6,17 @@ use standfast_domain::commit::{Commit, CommitId, IndexChange, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::index::IndexEntry;
 use standfast_domain::state::invariants::Records;
+use standfast_domain::state::ledger::{HELD_ENTRIES, LedgerKey, LedgerRecord};
 use standfast_domain::state::record::{Gate, Header, Key, Record};
+use standfast_domain::state::view::View;
 
 #[derive(Clone, Default)]
 pub struct ModelStore {
     fields: BTreeMap<String, StoredRecord>,
     keys: BTreeMap<String, Key>,
-    /// The gates of ancestor tasks, and the ledger, by scope and field.
+    /// The keys of the other records that have been read.
+    other_keys: BTreeSet<Key>,
+    /// The records of other tasks, and the ledger, by scope and field.
     others: BTreeMap<(TaskId, String), StoredRecord>,
     pub events: Vec<Vec<u8>>,
     pub indexes: BTreeSet<IndexEntry>,
@@ -22,8 +26,12 @@ impl ModelStore {
     /// Reads a record and its version, and remembers the key of its field.
     pub fn load(&mut self, key: &Key) -> (Option<Record>, Option<CommitId>) {
         let stored = match key.other_task() {
-            Some(task) => self.others.get(&(task.clone(), key.field())),
-None => { self.learn(key);
+            Some(task) => {
+                self.other_keys.insert(key.clone());
+                self.others.get(&(task.clone(), key.field()))
+            }
+            None => {
+                self.learn(key);
                 self.fields.get(&key.field())
             }
         };
@@ -32,10 +40,37 @@ None => { self.learn(key);
         (Some(record), Some(stored.version))
     }
 
+    /// Loads the records of the ledger that have been read before.
+    pub fn load_ledger(&mut self, view: &mut View) {
+        for key in self.other_keys.clone().into_iter().filter(|it| matches!(it, Key::Ledger(..))) {
+            let (record, version) = self.load(&key);
+            view.load(key, record, version);
+        }
+    }
+
+    /// Returns the store of another task of the job, with the current records of this `task`.
+    pub fn beside(&self, task: &TaskId) -> Self {
+        let own = self.fields.iter().map(|(field, it)| ((task.clone(), field.clone()), it.clone()));
+        let others = self.others.clone().into_iter().chain(own).collect();
+        Self { others, other_keys: self.other_keys.clone(), ..Self::default() }
+    }
+
+    /// Returns the index entries of the ledger entries that a task holds.
+    pub fn held_entries(&self, task: &TaskId) -> impl Iterator<Item = IndexEntry> {
+        self.others.iter().filter_map(move |((ledger, field), stored)| {
+            let id = field.strip_prefix("ledger/entry/")?;
+            let key = Key::Ledger(ledger.clone(), LedgerKey::Stamp);
+            let Record::Ledger(record) = decode(&key, &stored.bytes) else { return None };
+            let LedgerRecord::Entry(entry) = *record else { return None };
+            let is_held = entry.holders.iter().any(|holder| holder.task == *task);
+            is_held.then(|| (HELD_ENTRIES.to_owned(), format!("{task}|{ledger}|{id}")))
+        })
+    }
+
     /// Writes the gate of an ancestor task.
     pub fn set_gate_above(&mut self, task: &TaskId, gate: Gate) {
         let place = (task.clone(), Key::Gate.field());
-let version = CommitId(self.others.get(&place).map_or(1, |stored| stored.version.0 + 1));
+        let version = CommitId(self.others.get(&place).map_or(1, |stored| stored.version.0 + 1));
         let stored = StoredRecord { version, bytes: Record::Gate(gate).encode() };
         self.others.insert(place, stored);
     }
@@ -70,10 +105,10 @@ let version = CommitId(self.others.get(&place).map_or(1, |stored| stored.version
             }
         }
         for (task, field, bytes) in commit.replacements() {
-let stored = StoredRecord { version: commit.id, bytes: bytes.to_vec() };
-self.others.insert((task.clone(), field.to_owned()), stored);
-}
-self.events.extend(commit.events.iter().cloned());
+            let stored = StoredRecord { version: commit.id, bytes: bytes.to_vec() };
+            self.others.insert((task.clone(), field.to_owned()), stored);
+        }
+        self.events.extend(commit.events.iter().cloned());
         self.change(&commit.indexes);
         true
     }
