@@ -76,7 +76,7 @@ test("an approver is warned of an abandoned effect that may have been sent", asy
   await warning.getByText(`${task}/`).waitFor();
   await page.goto((await post("scoped-tokens", { task, step: "refund-2" })).path);
   await says("Approval needed");
-  await warning.getByText("An abandoned call may have sent this request").waitFor();
+  await warning.getByText("An earlier call may have sent this request").waitFor();
 });
 
 test("a task shows its tenant and published values, and sensitive ones on request", async () => {

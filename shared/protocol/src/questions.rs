@@ -69,8 +69,8 @@ impl Question {
     pub fn related_effects_note(&self) -> Option<String> {
         (!self.related_effects.is_empty()).then(|| {
             format!(
-                "{}. An abandoned call may have sent this request or one that it replaces, and the \
-                 code has no result of it. It is not repeated without a decision",
+                "{}. An earlier call may have sent this request, or has sent one that conflicts \
+                 with it. It is not repeated without a decision",
                 self.related_effects.join(", ")
             )
         })

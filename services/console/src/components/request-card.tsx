@@ -48,7 +48,7 @@ export function Card({ asked, reason, facts }: CardProps) {
 }
 
 export const RELATED_EFFECT_NOTE =
-  "An abandoned call may have sent this request or one that it replaces, and the code has no result of it. It is not repeated without a decision.";
+  "An earlier call may have sent this request, or has sent one that conflicts with it. It is not repeated without a decision.";
 
 export function factsOf(question: Schemas["Question"]): CardProps["facts"] {
   const { asked, undo, quorum, related_effects: related } = question;

@@ -1,4 +1,4 @@
-//! Deletes a task: its header, child tasks, ledger entries, blobs, records and events, in that order.
+//! Deletes a task: its header, child tasks, ledger entries, blobs, records and then its events.
 //!
 //! A task ceases to exist in one commit that guards and removes its header, so a rewind either wins
 //! or finds no task. Until the rest is gone, the store rejects a new task with the same ID. Every

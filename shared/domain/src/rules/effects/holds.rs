@@ -7,11 +7,11 @@ use crate::ids::StepId;
 use crate::plan::EffectClass;
 use crate::recovery::LOST_WORKER;
 use crate::state::hold::{ComparedRequests, HeldEffect, Hold, HoldReason};
+use crate::state::ledger::StoredOrigin;
 use crate::state::ledger::{EarlierEffect, Entry, EntryStatus, Role, Sender};
 use crate::state::record::{
     Definition, Effect, Key, MAIN_EFFECT, Payload, Record, StepState, is_declared, sender_of,
 };
-use crate::state::upgrade::StoredOrigin;
 use crate::state::view::View;
 use crate::time::{Span, Time};
 

@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use super::assessment::input_digest;
-use crate::error::DecideError;
+use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, WorkerId};
 use crate::rules::decision::{Decision, digest};
 use crate::state::event::{Change, IntentRecord};
@@ -17,9 +17,8 @@ use crate::state::record::{
 };
 use crate::state::view::View;
 
-/// The number of a function's latest calls that its manual completion covers. They must fit into
-/// one commit.
-const CALLS_MAX: u32 = 50;
+/// The most unsent effects that one manual completion covers. They must fit into one commit.
+const EFFECTS_MAX: usize = 50;
 
 /// Records the unsent effect of a step that an operator completes with `output`. A function has no
 /// effects of its own, so those of its failed calls are recorded, without a result.
@@ -42,7 +41,7 @@ pub(crate) fn record_task(view: &View) -> Result<Decision, DecideError> {
         return Ok(Decision::unchanged());
     }
     let steps = view.definitions()?.into_iter().filter(|it| it.step_group() == StepGroup::Main);
-    record_failed(view, last_failed(view, steps.map(|it| &it.plan.id).collect())?)
+    record_failed(view, failed(view, steps.map(|it| &it.plan.id).collect())?)
 }
 
 /// Returns the steps whose child tasks an operator stands in for if they complete `step` now.
@@ -60,23 +59,28 @@ fn failed_calls<'v>(view: &'v View, step: &StepId) -> Result<Vec<&'v StepId>, De
     let length = view.step(step)?.function.as_ref().map_or(0, |function| function.length);
     match length {
         0 => Ok(Vec::new()),
-        _ => last_failed(view, view.journal(step, length.saturating_sub(CALLS_MAX)..length)?),
+        _ => failed(view, view.journal(step, 0..length)?),
     }
 }
 
-fn last_failed<'v>(
-    view: &View,
-    mut steps: Vec<&'v StepId>,
-) -> Result<Vec<&'v StepId>, DecideError> {
+fn failed<'v>(view: &View, mut steps: Vec<&'v StepId>) -> Result<Vec<&'v StepId>, DecideError> {
     view.require_steps(steps.iter().copied())?;
     steps.retain(|step| view.step(step).is_ok_and(|state| has_failed(&state)));
-    Ok(steps.split_off(steps.len().saturating_sub(CALLS_MAX as usize)))
+    Ok(steps)
 }
 
 fn record_failed(view: &View, steps: Vec<&StepId>) -> Result<Decision, DecideError> {
     let (mut decision, receipt) = (Decision::unchanged(), Payload::Inline(Value::Null));
+    view.require(steps.iter().map(|step| Key::Effects((*step).clone())))?;
     for step in steps {
         if let Some(effect) = unsent(view, step)? {
+            if decision.changes.len() == EFFECTS_MAX {
+                let why = format!(
+                    "is one of more than {EFFECTS_MAX} failed side effects that completing the \
+                     task by hand would cover; retry the task, or cancel it"
+                );
+                return Err(CommandRejection::StepNotSteerable { step: step.clone(), why }.into());
+            }
             let key = Key::Receipt(step.clone(), effect.name.clone(), effect.generation);
             decision.payloads.push((key, Record::Payload(receipt.clone())));
             decision.changes.push(effect.confirmed(&receipt, None));

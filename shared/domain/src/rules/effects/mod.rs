@@ -162,7 +162,8 @@ fn record_intent(
         (Verdict::Own { .. }, Some(_)) if is_changed => {
             refuse("this attempt already sent a different request with this name")
         }
-        (Verdict::Own { .. }, Some(_)) => Ok(Decision::unchanged()), // a retry after a lost response
+        // This is a retry after a lost response.
+        (Verdict::Own { .. }, Some(_)) => Ok(Decision::unchanged()),
         // A request is stored under its attempt number, and that record is immutable.
         _ if is_changed => {
             refuse("this attempt already recorded a different request with this name")

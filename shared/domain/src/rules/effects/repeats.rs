@@ -177,8 +177,8 @@ pub(super) fn take_key(
         target: None,
         says: None,
         is_manual: false,
-key: None,
-};
+        key: None,
+    };
     let (step, name) = (new.step.plan.id.clone(), new.name.to_owned());
     let reused = KeyReused { step, name, intent, key: entry.key.clone(), from };
     changes.push(LineageChange::KeyReused(Box::new(reused)).into());
@@ -264,6 +264,27 @@ pub(crate) enum Answered {
     Undone(String),
 }
 
+/// Extends a decision that keeps an effect. A step that would send it if it ran is completed.
+fn keep(
+    view: &View,
+    new: NewEffect<'_>,
+    is_manual: bool,
+    key: &str,
+    decision: Decision,
+    receipt: Option<&Payload>,
+) -> Result<Answered, DecideError> {
+    if !holds::sends_when_run(new, is_manual) {
+        return Ok(Answered::Kept(decision));
+    }
+    if holds::loses_steps(view, new.step, key)? {
+        let why = "the earlier run added steps, which its receipt does not contain; rewind with \
+                   the earlier input, or answer `send_also`";
+        let (answer, why) = (Answer::Keep, why.to_owned());
+        return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+    }
+    Ok(Answered::Completed(decision, receipt.cloned().unwrap_or(Payload::Inline(Value::Null))))
+}
+
 /// Applies `keep` or `send_also`.
 pub(crate) fn answer(
     view: &View,
@@ -295,18 +316,8 @@ pub(crate) fn answer(
         return Ok(Answered::Undone(held.key.clone()));
     }
     let is_manual = entry.map(|it| it.is_manual).or(own.as_ref().map(|it| it.is_manual));
-    let kept = |decision: Decision, receipt: Option<&Payload>| {
-        if !holds::sends_when_run(new, is_manual.unwrap_or(false)) {
-            return Ok(Answered::Kept(decision));
-        }
-        if holds::loses_steps(view, step, &held.key)? {
-            return refuse(
-                "the earlier run added steps, which its receipt does not contain; rewind with the \
-                 earlier input, or answer `send_also`"
-                    .to_owned(),
-            );
-        }
-        Ok(Answered::Completed(decision, receipt.cloned().unwrap_or(Payload::Inline(Value::Null))))
+    let kept = |decision, receipt| {
+        keep(view, new, is_manual.unwrap_or(false), &held.key, decision, receipt)
     };
     if let Some(own) = own.filter(|own| own.key(view.task(), id, &held.name) == held.key) {
         let (step, name) = (id.clone(), held.name.clone());

@@ -65,7 +65,13 @@ pub fn verdict(
     let wait = other.map(|it| Verdict::Wait(format!("{}/{}", it.ticket.task, it.ticket.step)));
     let stored = standing.sent.as_ref().filter(|it| !it.mark.has_expired(now));
     let Some(sent) = stored.cloned().or_else(|| mark.map(marked)) else {
-        return wait.filter(|_| standing.may_send).unwrap_or_else(|| acquire(new, None));
+        // `keep` never sends, even if the key has become free since the hold.
+        let kept = contender.answer.as_ref().filter(|it| it.answer == Answer::Keep);
+        let lapsed = kept.map(|it| {
+            let why = "but it has since been undone or has expired";
+            Verdict::Hold(Conflict { key: it.key.clone(), why, request: None, has_receipt: false })
+        });
+        return wait.filter(|_| standing.may_send).or(lapsed).unwrap_or_else(|| acquire(new, None));
     };
     let kept = mark.filter(|it| !(it.is_lost_claim && it.key == sent.mark.key));
     if let Some(holder) = holder.filter(|_| other.is_none() && sent.is_current) {
@@ -103,7 +109,7 @@ pub fn verdict(
     }
     Verdict::Hold(Conflict {
         why: match sent.outcome {
-            _ if stored.is_none() => "and its record has been deleted or lost",
+            _ if stored.is_none() => "and its record has been deleted, lost or replaced",
             Outcome::Uncertain | Outcome::Resendable | Outcome::Undoing => "and may have happened",
             Outcome::Confirmed(_) if !is_same_handler => "but another handler has sent it",
             Outcome::Confirmed(None) => "but has no receipt that this step can use",

@@ -25,7 +25,7 @@ pub fn as_stored(mut replayed: Record, stored: Option<&Record>) -> Record {
         }
         (Record::Effects(effects), Some(Record::Effects(stored))) => {
             for (name, effect) in effects {
-                // Before format 28, an undo also took its receipt from the steps that had reused it.
+                // Before format 28, an undo also affected the steps that had reused the receipt.
                 if let Some(stored) = stored.get(name)
                     && effect.is_confirmed()
                     && effect.origin.is_some()

@@ -38,7 +38,8 @@ pub(super) fn undone_keys<'k>(
     }
     view.require(runs.iter().map(|(run, _)| run.clone()))?;
     runs.retain(|(run, _)| {
-        matches!(view.get(run), Ok(Some(Record::Step(run))) if matches!(run.status, StepStatus::Succeeded { .. }))
+        let Ok(Some(Record::Step(run))) = view.get(run) else { return false };
+        matches!(run.status, StepStatus::Succeeded { .. })
     });
     Ok(runs.into_iter().map(|(_, key)| key).collect())
 }
