@@ -1,8 +1,8 @@
 //! Combines every command and step type, and checks the product's guarantees.
 //!
 //! Users with their own tokens call the HTTP routers of the API processes. The [`journal`] records
-//! what they, the handlers and the external system observe, and the [`oracle`] checks it. Some seeds
-//! run the jobs of [`billing`] instead, whose oracle counts payments.
+//! what they, the handlers and the external system observe, and the [`oracle`] checks it. Some
+//! seeds run the jobs of [`billing`] instead, whose oracle counts payments.
 
 mod actions;
 mod agents;

@@ -1,8 +1,8 @@
 //! Jobs whose intended payments are known exactly, so that the oracle can count them.
 //!
-//! They pay single orders, deliberate pairs, monthly charges and `once` orders, directly and through
-//! child and detached tasks, after failures and lost races. Operators fork, rewind, correct and
-//! cancel them, and the store fails over or is restored. A restore rewrites histories, so these
+//! They pay single orders, deliberate pairs, monthly charges and `once` orders, directly and
+//! through child and detached tasks, after failures and lost races. Operators fork, rewind, correct
+//! and cancel them, and the store fails over or is restored. A restore rewrites histories, so these
 //! jobs have seeds of their own, without the [journal](super::journal).
 
 mod board;

@@ -66,7 +66,7 @@ impl Statement {
     fn of(order: u64, random: &mut SimulationRng) -> Self {
         let first_try = match random.below(10) {
             0 | 1 => Some(FirstTry::FailingChild(*random.pick(&[Place::Own, Place::Detached]))),
-            2 | 3 => Some(FirstTry::Race(*random.pick(&["cancel", "abandon"]))),
+            2 | 3 => Some(FirstTry::Race(random.pick(&["cancel", "abandon"]))),
             _ => None,
         };
         let place = *random.pick(&[Place::Own, Place::Own, Place::Child, Place::Detached]);

@@ -62,8 +62,8 @@ async fn remove_ledger(task: &Scenario) {
     .await;
 }
 
-/// Stores a copy of the payment of 5 that the step `pay` of `source` has sent first. Versions before
-/// format 14 did not mark it as a copy, and could drop it from the `outstanding` list.
+/// Stores a copy of the payment of 5 that the step `pay` of `source` has sent first. Versions
+/// before format 14 did not mark it as a copy, and could drop it from the `outstanding` list.
 async fn copy_payment(source: &Scenario, to: &Scenario, lists: &[Key]) {
     let copy = json!({ "step": "pay", "revised": 0, "handler": "echo", "name": "pay",
         "generation": 1, "class": "irreversible", "key": format!("{}/pay/pay/1", source.task),

@@ -285,6 +285,27 @@ fn keep(
     Ok(Answered::Completed(decision, receipt.cloned().unwrap_or(Payload::Inline(Value::Null))))
 }
 
+/// Lets a step send a new generation of its own confirmed effect.
+fn reopened(new: NewEffect<'_>, own: &Effect) -> Change {
+    Change::EffectReopened {
+        step: new.step.plan.id.clone(),
+        name: new.name.to_owned(),
+        generation: own.generation + 1,
+        is_ruled_out: false,
+        is_set_aside: false,
+    }
+}
+
+/// Keeps the receipt of a step's own effect for a changed request. `shown` is the earlier request.
+fn kept_for(new: NewEffect<'_>, own: &Effect, shown: Option<String>) -> Change {
+    Change::ReceiptReused {
+        step: new.step.plan.id.clone(),
+        name: new.name.to_owned(),
+        request_sha256: new.request_sha256.to_owned(),
+        sent_request: Some(Box::new(SentRequest { sha256: own.sent_sha256().to_owned(), shown })),
+    }
+}
+
 /// Applies `keep` or `send_also`.
 pub(crate) fn answer(
     view: &View,
@@ -320,23 +341,11 @@ pub(crate) fn answer(
         keep(view, new, is_manual.unwrap_or(false), &held.key, decision, receipt)
     };
     if let Some(own) = own.filter(|own| own.key(view.task(), id, &held.name) == held.key) {
-        let (step, name) = (id.clone(), held.name.clone());
         if !is_keep {
-            let generation = own.generation + 1;
-            let reopened = Change::EffectReopened {
-                step,
-                name,
-                generation,
-                is_ruled_out: false,
-                is_set_aside: false,
-            };
-            return Ok(Answered::SendsAlso(reopened.into(), Some(own.intended_at)));
+            return Ok(Answered::SendsAlso(reopened(new, &own).into(), Some(own.intended_at)));
         }
         let shown = held.requests.as_ref().and_then(|it| it.earlier.clone());
-        let sent_request =
-            Some(Box::new(SentRequest { sha256: own.sent_sha256().to_owned(), shown }));
-        let request_sha256 = new.request_sha256.to_owned();
-        let reused = Change::ReceiptReused { step, name, request_sha256, sent_request };
+        let reused = kept_for(new, &own, shown);
         return kept(reused.into(), own_receipt(view, id, &held.name, &own)?);
     }
     let is_resent = entry.zip(hold.repeats.as_ref()).is_some_and(|(now, shown)| now.at != shown.at);

@@ -84,3 +84,11 @@ impl Inheritance {
         ceiling.step_violations(&added, "/then")
     }
 }
+
+/// Moves a checkpoint back over the events that only note forks from the same point.
+pub fn before_forks(view: &View, checkpoint: u64) -> Result<u64, DecideError> {
+    let forks = view.forks()?;
+    let last = forks.last().map_or(checkpoint, |fork| fork.checkpoint);
+    let noted = forks.iter().rev().take_while(|fork| fork.checkpoint == last).count();
+    Ok(if last + noted as u64 == checkpoint { last } else { checkpoint })
+}

@@ -159,14 +159,6 @@ pub(crate) fn note_fork(
     Ok(Change::TaskForked(Forking { task: task.clone(), checkpoint }).into())
 }
 
-/// Moves a checkpoint back over the events that only note forks from the same point.
-pub fn before_forks(view: &View, checkpoint: u64) -> Result<u64, DecideError> {
-    let forks = view.forks()?;
-    let last = forks.last().map_or(checkpoint, |fork| fork.checkpoint);
-    let noted = forks.iter().rev().take_while(|fork| fork.checkpoint == last).count();
-    Ok(if last + noted as u64 == checkpoint { last } else { checkpoint })
-}
-
 /// Adds the next inherited call of a function. Returns `None` once all have settled.
 fn restore_call(
     view: &View,

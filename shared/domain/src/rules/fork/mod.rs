@@ -12,7 +12,6 @@ mod undone;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::inherit::before_forks;
 pub use self::undone::UndoneWork;
 use crate::canonical::digest_of;
 use crate::error::{CommandRejection, DecideError};

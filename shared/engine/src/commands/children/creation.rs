@@ -49,9 +49,8 @@ pub(super) async fn start_children(
     if cached.is_none() {
         *cached = read_creation(engine, task, definition, own).await?;
     }
-    let Some(Creation { family, input, earlier, deletions, cancelled }) = cached.as_ref() else {
-        return Ok(Progress::Stalled);
-    };
+    let Some(creation) = cached.as_ref() else { return Ok(Progress::Stalled) };
+    let Creation { family, input, earlier, deletions, cancelled } = creation;
     let from = own.children.started;
     let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
     let places = engine.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
@@ -69,18 +68,18 @@ pub(super) async fn start_children(
         let mut submission = family.submission(position.clone(), input);
         async move {
             let item = submission.parent.as_ref().and_then(|parent| parent.item.as_ref());
-            let earlier = earlier.as_ref();
+
             let is_call = definition.call.is_some();
             let mut before =
                 Vec::from_iter(definition.replaces.iter().flat_map(|it| it.child.clone()));
-            let replaced = predecessors(engine, task, &position, item, earlier, is_call).await?;
+            let replaced =
+                predecessors(engine, task, &position, item, earlier.as_ref(), is_call).await?;
             before.extend_from_slice(&replaced.found);
             let (root, kept_at) = (&family.ancestors[0], own.header.lineage().kept_at);
             if !stop_detached(engine, &before, root, kept_at).await? {
                 return Ok(false);
             }
-            let restart = own.header.lineage().restart.as_ref();
-            let cancelled = cancelled.as_ref();
+            let (restart, cancelled) = (own.header.lineage().restart.as_ref(), cancelled.as_ref());
             let actor =
                 inherit(engine, &child, &mut submission, &before, cancelled, restart).await?;
             deletions.check(engine, &child, &replaced, &mut submission).await?;

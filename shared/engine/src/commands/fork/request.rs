@@ -7,7 +7,7 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::fork::PlanOfTask;
 use standfast_domain::rules::fork::eligibility::{
-    require_known_effects, require_no_foreign_callback, require_no_pending_undo,
+    before_forks, require_known_effects, require_no_foreign_callback, require_no_pending_undo,
 };
 use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::rules::{Command, Submission};
@@ -22,7 +22,6 @@ use crate::queries::checkpoints::find_checkpoint;
 use crate::queries::records::{TaskRecords, find_task};
 use crate::runtime::creation::{prewrite_records, revoke_reservation};
 use crate::{Engine, EngineError, RequestError, retry_on_conflict};
-use standfast_domain::rules::fork::before_forks;
 use standfast_domain::state::record::Header;
 
 /// Where a fork starts and what it changes.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::NewEffect;
 use super::live_run::{LiveRun, all_of, is_in_rewound_task};
+use super::new_effect::NewEffect;
 use crate::error::DecideError;
 use crate::state::ledger::{
     Cursor, Entry, Job, LedgerId, LedgerKey, LedgerRecord, RewoundEntry, Role, Stamp,
@@ -185,8 +185,8 @@ fn is_inside(view: &View, new: NewEffect<'_>, entry: &Entry) -> Result<bool, Dec
     Ok(matches!(effects, Some(Record::Effects(it)) if it.contains_key(HANDLER_EFFECT)))
 }
 
-/// Returns a rewound entry, unless the rerun has used it. A task that the rewind has left running is
-/// not part of the rerun.
+/// Returns a rewound entry, unless the rerun has used it. A task that the rewind has left running
+/// is not part of the rerun.
 fn untaken<'v>(
     view: &'v View,
     job: &Job,

@@ -13,47 +13,14 @@
 
 mod live_run;
 mod lookup;
-
-use serde_json::Value;
+mod new_effect;
 
 use self::live_run::LiveRun;
+pub(crate) use self::new_effect::NewEffect;
 use crate::error::DecideError;
-use crate::plan::EffectClass;
 use crate::state::ledger::{Entry, EntryStatus, Holder, LedgerId, LedgerKey};
-use crate::state::record::{
-    Definition, Effect, Key, Payload, Record, StepGroup, StepState, StepStatus, effect_key,
-};
+use crate::state::record::{Effect, Key, Payload, Record, StepGroup, StepStatus, effect_key};
 use crate::state::view::{View, common_name};
-
-/// An effect that a step is about to send.
-#[derive(Clone, Copy)]
-pub(crate) struct NewEffect<'a> {
-    pub step: &'a Definition,
-    pub state: &'a StepState,
-    pub name: &'a str,
-    pub class: EffectClass,
-    /// The step's input, which is the request unless `request` is set.
-    pub input: &'a Value,
-    pub request: Option<&'a Payload>,
-    pub request_sha256: &'a str,
-}
-
-impl NewEffect<'_> {
-    pub(super) fn is_opaque(&self) -> bool {
-        self.step.is_opaque(self.name)
-    }
-
-    pub(super) fn id(&self, view: &View) -> LedgerId {
-        self.step.request_id(view.task(), self.name, self.input, self.request_sha256)
-    }
-
-    /// Returns true if the provider would deduplicate this effect under an entry's key.
-    pub(super) fn can_resend(&self, view: &View, entry: &Entry) -> bool {
-        [self.class, entry.class] == [EffectClass::Idempotent; 2]
-            && entry.status == EntryStatus::Open
-            && entry.has_request(&self.id(view))
-    }
-}
 
 /// What the ledger says about a new effect.
 #[derive(Clone, Copy)]
