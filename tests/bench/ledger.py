@@ -21,7 +21,7 @@ RATIO_MAX = 1.2
 
 
 def run_worker(url: str, token: str, finished: Any) -> None:
-    app = App()
+    app = App(url=url, token=token)
 
     @app.step(effect="irreversible")
     async def pay(order: int) -> None: ...
@@ -44,7 +44,7 @@ def run_worker(url: str, token: str, finished: Any) -> None:
             await batch(first, is_identical)
             first += BATCH
 
-    app.run(url=url, token=token)
+    app.run()
 
 
 def measure(binary: Path, effects: int, is_identical: bool) -> list[float]:

@@ -63,14 +63,13 @@ class QuickStart(unittest.TestCase):
         return len(ledger.read_text().splitlines()) if ledger.exists() else 0
 
     def test_without_a_terminal_it_approves_and_leaves_nothing_running(self) -> None:
-        before = self.refunds()
         process = self.spawn(subprocess.PIPE)
         output = process.communicate(timeout=TIMEOUT_SECONDS)[0]
         self.assertEqual(process.returncode, 0, output)
         self.assertRegex(output, r"console: http://127\.0\.0\.1:\d+/#token=\w+\n")
         self.assertEqual((self.target / "example/server.log").stat().st_mode & 0o077, 0)
         self.assertEqual(json.loads(output.splitlines()[-1]), RESULT)
-        self.assertEqual(self.refunds(), before + 1)
+        self.assertEqual(self.refunds(), 1, "all runs refund the same order")
         self.assertFalse((self.target / "example/data/endpoint").exists())
 
         activate = re.findall(r"^source target/(\S+)", README, re.MULTILINE)[0]
@@ -99,7 +98,7 @@ class QuickStart(unittest.TestCase):
         self.assertTrue((self.target / "example/data/endpoint").exists())
         os.write(terminal, b"\n")
         self.assertEqual(process.wait(TIMEOUT_SECONDS), 0)
-        self.assertEqual(self.refunds(), before + 1)
+        self.assertEqual(self.refunds(), 1, "all runs refund the same order")
 
     def test_every_missing_prerequisite_is_named(self) -> None:
         result = subprocess.run([COMMAND], cwd=ROOT, env=self.bare, capture_output=True, text=True)

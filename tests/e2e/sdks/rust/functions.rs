@@ -145,7 +145,7 @@ async fn approvals_reach_a_function_that_resumes_on_another_worker() {
 }
 
 #[tokio::test]
-async fn the_payment_of_a_dropped_call_holds_its_retry() {
+async fn the_payment_of_a_dropped_call_gives_its_receipt_to_the_retry() {
     for is_dropped_first in [false, true] {
         let rig = Rig::start().await;
         let job = Task::new("job", |()| async {
@@ -174,7 +174,6 @@ async fn the_payment_of_a_dropped_call_holds_its_retry() {
             task.signal("go", ()).await.unwrap();
         }
         let _worker = rig.serve(rig.app().task(job)).await;
-        rig.answer(&task, Some("act-2"), json!({ "answer": "keep" })).await;
         assert_eq!((rig.result(&task).await, rig.runs("act")), (json!(5), json!([5])));
     }
 }
