@@ -274,7 +274,7 @@ impl<'v> LiveRun<'v> {
         }
         let is_left_behind = is_any_cut(view, &self.path.links[..=own])?
             || (theirs == 0 && has_lost(&holder.overtakes, self.path.links[own]));
-        // An answer to a hold makes a step ready anew, so only the journal orders two calls.
+        // An answer to a hold makes a step ready again, so only the journal orders two calls.
         if is_left_behind && own == 0 && self.precedes(other.links[theirs])? {
             return Ok(false);
         }

@@ -189,7 +189,7 @@ def value_digest(value: Any) -> str:
 
 
 def _compared(value: Any, parents: tuple[int, ...]) -> Any:
-    """Omits message IDs, which may be random, and live objects, which each process creates anew."""
+    """Omits message IDs, which may be random, and live objects, which each process recreates."""
     if value is None or type(value) in (str, int, float, bool):
         return value
     if id(value) in parents:
