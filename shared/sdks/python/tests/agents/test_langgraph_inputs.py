@@ -1,13 +1,12 @@
-"""A graph's own code sees real time and randomness, so a replay compares what it passes on."""
+"""A graph's own code can read what a replay does not repeat, so what it passes on is compared."""
 
 import dataclasses
-import random
+import itertools
 import threading
-import time
 from importlib import import_module
 from typing import Annotated, Any, TypedDict
 from unittest.mock import patch
-from uuid import uuid4
+from uuid import UUID
 
 import pytest
 from langchain.agents.middleware import after_model, wrap_model_call
@@ -15,7 +14,7 @@ from langchain_core.messages import AIMessage
 from test_langchain import Notes, graph_of
 
 from langchain_cases import chat_model
-from standfast import App, UsageError, request_input, sync
+from standfast import App, request_input, sync
 from standfast.langchain import create_agent
 from standfast.langgraph import START, StateGraph, entrypoint, task
 from standfast.testing import ReplayMismatch, replay, run_task
@@ -28,12 +27,13 @@ class Ticket:
     lock: object = dataclasses.field(default_factory=threading.Lock)
 
 
+count = itertools.count().__next__
+
 DRAWS: dict[str, Any] = {
-    "uuid": uuid4,
-    "time": time.time_ns,
-    "large integer": lambda: random.getrandbits(128),
-    "record with a live object": lambda: Ticket(uuid4()),
-    "array": lambda: import_module("numpy.random").rand(2),
+    "uuid": lambda: UUID(int=count()),
+    "large integer": lambda: 2**100 + count(),
+    "record with a live object": lambda: Ticket(count()),
+    "array": lambda: import_module("numpy").full(2, count()),
 }
 
 
@@ -64,7 +64,7 @@ def test_an_entrypoints_draw_is_a_changed_argument(draw: str) -> None:
 def test_a_restart_blocks_the_task_instead_of_using_two_ids(world: World) -> None:
     @entrypoint()
     def graph(_: Any) -> Any:
-        return [create(id := str(uuid4())).result(), id]
+        return [create(id := str(count())).result(), id]
 
     @world.app.task
     def main() -> Any:
@@ -80,7 +80,7 @@ def test_a_restart_blocks_the_task_instead_of_using_two_ids(world: World) -> Non
 
 
 def test_a_draw_in_a_task_repeats() -> None:
-    new_id = task(lambda: str(uuid4()), name="new_id")
+    new_id = task(lambda: str(count()), name="new_id")
 
     @entrypoint()
     def graph(_: Any) -> Any:
@@ -91,29 +91,16 @@ def test_a_draw_in_a_task_repeats() -> None:
 
 def test_a_reducers_draw_is_a_changed_input() -> None:
     class State(TypedDict):
-        ids: Annotated[list[str], lambda old, _: [*old, str(uuid4())]]
+        ids: Annotated[list[str], lambda old, _: [*old, str(count())]]
 
     assert_mismatch(running(graph_of(State, *[lambda _: {"ids": []}] * 2), {"ids": []}), "[ab]-1")
 
 
 def test_a_middlewares_draw_is_a_changed_input(world: World) -> None:
-    drawing: Any = wrap_model_call(name="drawing")(lambda request, handler: AIMessage(str(uuid4())))
+    drawing: Any = wrap_model_call(name="drawing")(lambda request, handler: AIMessage(str(count())))
     layers: Any = [drawing, after_model(name="check")(lambda state, runtime: None)]
     agent = create_agent(chat_model(world.model.url), middleware=layers)
     assert_mismatch(running(agent, {"messages": "Hello"}), "check")
-
-
-def test_a_task_cannot_capture_an_entrypoints_variable() -> None:
-    sent = []
-
-    @entrypoint()
-    def graph(_: Any) -> Any:
-        id = uuid4()
-        return task(lambda: sent.append(id))().result()
-
-    with pytest.raises(UsageError, match="outside the graph"):
-        run_task(running(graph, 1), {})
-    assert not sent
 
 
 def test_live_objects_and_parallel_edits_are_no_change() -> None:
@@ -160,7 +147,7 @@ def test_a_deployment_may_change_only_editable_fields(world: World, where: str) 
 
 
 def test_an_old_journal_has_no_inputs_to_compare() -> None:
-    main = running(entrypoint()(lambda _: create(uuid4()).result()), 1)
+    main = running(entrypoint()(lambda _: create(count()).result()), 1)
     with (
         patch("standfast._functions.driver.RUNTIME", 4),
         patch("standfast._functions.execution.RUNTIME", 4),

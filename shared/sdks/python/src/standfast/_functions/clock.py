@@ -39,9 +39,12 @@ class Clock:
 
     def deliver(self, entry: Json) -> None:
         at_ms = entry.get("at_ms", 0)
-        self._key, self._draws = f"{self._seed} {entry['step']} {at_ms}", Counter()
-        self.next_gauss = self.next_gauss if self.generator else None
+        self.reseed(f"{entry['step']} {at_ms}")
         self.advance(at_ms * 1000)
+
+    def reseed(self, position: str) -> None:
+        self._key, self._draws = f"{self._seed} {position}", Counter()
+        self.next_gauss = self.next_gauss if self.generator else None
 
     def advance(self, micros: int) -> None:
         self.micros, self._readings = max(self.micros, micros), 0
@@ -105,6 +108,9 @@ def released_clock() -> Clock:
 
 thread_clock: ContextVar[Clock | None] = ContextVar("standfast.thread_clock", default=None)
 
+adapter_clock: ContextVar[Any] = ContextVar("standfast.adapter_clock", default=None)
+"""The `Clock` of code that an adapter runs beside its `execution`, and that replays repeat."""
+
 
 class _Thread(threading.local):
     """No context variable, because a finalizer may log while Python 3.11 is setting another one.
@@ -121,10 +127,16 @@ _thread = _Thread()
 def task_clock() -> Clock | None:
     """Returns `None` unless the caller is a function's own code."""
     code: Any = current.get()
-    if code is None or not code.is_scheduler or _thread.is_unrecorded:
+    if code is None or _thread.is_unrecorded:
+        return None
+    if code.is_scheduler:
+        own = thread_clock.get()
+    elif code.is_function and (beside := adapter_clock.get()):
+        own, code = beside, beside.execution
+    else:
         return None
     clock: Clock = code.clock
-    return clock if isinstance(clock, _Released) else thread_clock.get() or clock
+    return clock if isinstance(clock, _Released) else own or clock
 
 
 @contextlib.contextmanager

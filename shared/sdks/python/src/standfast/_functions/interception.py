@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from .._worker.state import current
-from .clock import task_clock
+from .clock import Clock, adapter_clock, task_clock
 from .tasks import FunctionTask, Gather, current_branch
 from .waits import Wait, are_own
 
@@ -163,6 +163,8 @@ def _wrap_loop(loop: Any) -> None:
     def call_later(delay: float, callback: Any, *args: Any, context: Any = None) -> Any:
         owner = owner_of(context)
         timer = owner and owner.call_later(delay, callback, args, context)
+        if not owner and adapter_clock.get() and (own_clock := task_clock()):
+            callback = functools.partial(_after_delay, own_clock, own_clock.after(delay), callback)
         return timer or later(delay, callback, *args, context=context)
 
     def call_at(when: float, callback: Any, *args: Any, context: Any = None) -> Any:
@@ -192,6 +194,12 @@ def _wrap_loop(loop: Any) -> None:
 
     for method in (call_soon, call_later, call_at, time, create_task, run_in_executor):
         setattr(loop, method.__name__, method)
+
+
+def _after_delay(clock: Clock, end: int, callback: Callable[..., Any], *args: Any) -> None:
+    """A timer of an adapter's code is not recorded, but it moves that code's clock."""
+    clock.advance(end)
+    callback(*args)
 
 
 def _set(items: Iterable[Any] = ()) -> set[Any]:

@@ -116,7 +116,7 @@ def _sleep(real: Hook) -> Hook:
             real(seconds)
             return
         code: Any = current.get()
-        if branch := code.timer_branch():
+        if branch := code.is_scheduler and code.timer_branch():
             branch.wait(asyncio.sleep(seconds))
         else:
             end = clock.after(seconds)

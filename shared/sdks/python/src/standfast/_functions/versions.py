@@ -41,3 +41,5 @@ class Since:
     TOOLSET_CHOICES = 5
     #: The input of a LangGraph node or `@task` is compared like a step's arguments.
     NODE_INPUTS = 5
+    #: Entrypoints, middleware and reducers see a time and random numbers that replay.
+    GRAPH_CLOCKS = 5

@@ -24,9 +24,9 @@ from langgraph.typing import ContextT, InputT, OutputT, StateT
 from .._agents import langchain_hook
 from .._agents.covers import Copy
 from .._agents.runs import check_model_options
-from .._functions.versions import Since
 from ..types import Json
 from ._callbacks import subclass, task_names
+from ._clocks import start_branch
 from ._covers import copied, is_config
 from ._embeddings import durable_embedding
 from ._events import watching
@@ -37,7 +37,7 @@ from ._models import durable_models
 from ._nodes import Node, Role, unit_of
 from ._restarts import starting
 from ._runs import Settings, check_options, recordings
-from ._scopes import active, can_call, drive, finished, refuse
+from ._scopes import can_call, drive, finished, refuse
 from ._subgraphs import register
 from ._tools import durable_tool, refuse_lost_options
 from ._values import digests, value_digest
@@ -112,8 +112,6 @@ def task(function: Any = None, /, *, step: Json | None = None, **kwargs: Any) ->
     check_options(f"task {name}", options)
     task_names.add(name)
     source = function if can_call() else None
-    if "durable" not in options:
-        _refuse_hidden_input(name, function)
 
     async def run(*args: Any, **named: Any) -> Any:
         if not can_call():
@@ -138,21 +136,17 @@ def task(function: Any = None, /, *, step: Json | None = None, **kwargs: Any) ->
             return await unit.run(is_sync)
 
     wrapper: Any = (lambda *args, **named: drive(run(*args, **named))) if is_sync else run
-    return langgraph.func.task(functools.wraps(function)(wrapper), **kwargs)
+    decorated: Any = langgraph.func.task(functools.wraps(function)(wrapper), **kwargs)
+    branching = object.__new__(subclass(_Branching, decorated.__class__))
+    vars(branching).update(vars(decorated))
+    return branching
 
 
-def _refuse_hidden_input(name: str, function: Any) -> None:
-    """A graph's code sees real random values, so those that reach a `@task` must be compared."""
-    scope = active.get()
-    if not (scope and can_call() and scope.execution.runtime >= Since.NODE_INPUTS):
-        return
-    is_plain = inspect.isfunction(function)
-    if not is_plain or function.__closure__ or function.__defaults__ or function.__kwdefaults__:
-        refuse(
-            f"`@task` was applied to {name} inside a running graph, so a replay could give it "
-            "other captured variables or defaults; apply `@task` outside the graph, and pass the "
-            "graph's values as arguments"
-        )
+class _Branching:
+    """Precedes the class of LangGraph's `@task` functions in the bases of a subclass."""
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        return start_branch(functools.partial(cast(Any, super()).__call__, *args, **kwargs))
 
 
 def _is_injected(name: str, argument: Any) -> bool:

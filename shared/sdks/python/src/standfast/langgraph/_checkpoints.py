@@ -27,6 +27,7 @@ from langgraph.runtime import Runtime
 
 from .._agents.results import split_details, with_details
 from .._codec.exceptions import _SENSITIVE
+from .._functions.clock import unrecorded
 from .._functions.execution import Execution
 from .._functions.identity import token
 from ..types import Json
@@ -91,6 +92,7 @@ class TaskSaver(BaseCheckpointSaver[Any]):
             id(real), TaskSaver(real, Histories.of(execution))
         )
 
+    @unrecorded()  # A random suffix keeps the versions of a thread's branches apart.
     def get_next_version(self, current: Any, channel: None) -> Any:
         return self._real.get_next_version(current, channel) if self._real else (current or 0) + 1
 

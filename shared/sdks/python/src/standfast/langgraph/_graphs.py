@@ -23,6 +23,7 @@ from .._sensitive import field_names
 from ..errors import UsageError
 from ..types import Json
 from ._checkpoints import TaskSaver
+from ._clocks import join
 from ._identifiers import cover_checkpoint_ids
 from ._interrupts import in_node_order, interrupts_of, resumption
 from ._journal import Journal, value
@@ -174,6 +175,7 @@ class _Invocation:
                 yield chunk
             if "messages" in (self._options.get("stream_mode") or ()):
                 await stream_ended()
+            join(self._run.clock)
             if transcript:
                 transcript.has_result = True
         except GeneratorExit:
@@ -181,6 +183,7 @@ class _Invocation:
                 await self._inside(chunks.aclose)
             raise
         except Exception as error:
+            join(self._run.clock)
             if transcript:
                 transcript.error = error
             if isinstance(error, GraphInterrupt):
@@ -248,6 +251,8 @@ class _Invocation:
         is_node = isinstance(outer, GraphRun)
         request = "" if is_node or isinstance(input, Command) else repr(shown(input))
         place = place_of(ensure_config()) if is_node else ""
+        if isinstance(outer, GraphRun):
+            outer.clock_of(ensure_config())  # Its siblings start from before its results.
         slot = await Journal.current().slot("graph", place, f"{graph.name} {request}")
         with unrecorded():  # The call records it.
             start = {"name": graph.name, "seed": uuid.uuid4().hex, "threads": _pool_size()}
@@ -283,11 +288,11 @@ class _Invocation:
 
     def _keep_checkpoint_ids(self) -> None:
         run = self._run
+        cover_checkpoint_ids()
         run.saved_ids.extend(Journal.current().checkpoint_ids.get(run.owner, ()))
         if not self._is_root and (outer := graph_runs()):
             run.unsaved_ids = outer[0].unsaved_ids
         elif isinstance(saver := self._graph.checkpointer, TaskSaver):
-            cover_checkpoint_ids()
             run.unsaved_ids = saver.unsaved_ids(self._thread)
 
     async def _chunks(self, input: Any) -> AsyncGenerator[Any, None]:
@@ -307,6 +312,8 @@ class _Invocation:
                     break
                 input = await on_task(functools.partial(resumption, state), self._is_sync)
                 self._configure(checkpoint_id=None, checkpoint_map=None)
+                if self._run.clock:
+                    self._run.clock.end_superstep()
         except UsageError as error:
             stop(error)
         except (Exception, GeneratorExit):

@@ -11,17 +11,19 @@ from typing import Any
 
 from langgraph.checkpoint.base.id import uuid6
 
+from .._functions.clock import unrecorded
 from ._internals import CHECKPOINT_MODULE
 from ._runs import GraphRun
 from ._scopes import active
 
 
 def cover_checkpoint_ids() -> None:
-    """Idempotent. Only a process whose tasks use a checkpointer needs it."""
+    """Idempotent. IDs only grow within a process, so no task's clock may move them ahead."""
     module: Any = importlib.import_module(CHECKPOINT_MODULE)
     module.uuid6 = _next_id
 
 
+@unrecorded()
 def _next_id(*args: Any, **kwargs: Any) -> uuid.UUID:
     if not isinstance(run := active.get(), GraphRun):
         return uuid6(*args, **kwargs)

@@ -32,6 +32,7 @@ from .._transport.loops import settle
 from .._worker.state import Returned
 from ..errors import CallError, LimitReached, Permanent
 from ..types import Json
+from ._clocks import note_result
 from ._extras import from_output, split_extras, to_output
 from ._restarts import PastCall, note_effect, recall
 from ._runs import recordings
@@ -138,7 +139,10 @@ class Journal:
         return Slot(id, owner, Captures((request, token(name)), (place,)))
 
     async def make(self, call: Call) -> Any:
-        stored = from_output(await make(call))
+        try:
+            stored = from_output(await make(call))
+        finally:
+            note_result(execution_for(call.name).clock.micros)
         changes = unmark(stored)[1].get("changes", {})
         if changes.keys() & {"log", "shared"} or changes.get("set"):
             self._changers.update(self._lineage(call.id))

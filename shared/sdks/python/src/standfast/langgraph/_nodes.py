@@ -16,6 +16,7 @@ from .._agents.covers import Copy
 from .._agents.failures import Declined
 from .._agents.runs import FRAMEWORK
 from .._sensitive import field_names
+from ._clocks import branch
 from ._covers import copied
 from ._events import watching
 from ._internals import require
@@ -24,6 +25,7 @@ from ._restarts import starting
 from ._runs import check_options, graph_runs, place_of
 from ._scopes import can_call, drive, finished, on_task, repeated
 from ._tools import is_guarded, refuse_lost_options, sensitive_fields
+from ._transcripts import AgentTranscript
 from ._units import Unit
 from ._values import digests, shown
 
@@ -86,7 +88,18 @@ class Node(Runnable[Any, Any]):
             has_runtime = any(isinstance(it, Runtime) for it in config["configurable"].values())
             require(run.is_guarded and has_runtime, "the metadata or configuration of a node")
         ids = MessageIds(self._message_keys, f"{run.seed} {step} {place_of(config)}")
-        transcript, taken = run.transcript, []
+        with branch(run.clock_of(config)):
+            return await self._update(run.transcript, ids, state, config, is_sync)
+
+    async def _update(
+        self,
+        transcript: AgentTranscript | None,
+        ids: MessageIds,
+        state: Any,
+        config: Any,
+        is_sync: bool,
+    ) -> Any:
+        taken = []
         if transcript and transcript.is_steered and self.steers:
             await on_task(transcript.steer, is_sync)
             taken = ids.assign({"messages": transcript.pending})["messages"]

@@ -15,9 +15,11 @@ from langgraph.runtime import get_runtime
 from .._agents.runs import check_model_options, check_step_options
 from .._agents.transcripts import ToPrompt
 from .._functions.execution import Execution
+from .._functions.versions import Since
 from .._own_data.recordings import state_of
 from .._own_data.snapshots import Snapshot
 from ..types import Json
+from ._clocks import GraphClock
 from ._resumes import Resume
 from ._scopes import Scope, active
 from ._transcripts import AgentTranscript
@@ -52,7 +54,9 @@ def check_options(owner: str, options: Mapping[str, Any]) -> None:
 
 class GraphRun(Scope):
     def __init__(self, execution: Execution, owner: str, settings: Settings, seed: str) -> None:
-        super().__init__(execution, owner)
+        has_clock = execution.runtime >= Since.GRAPH_CLOCKS
+        self.clock = GraphClock(execution, seed, execution.clock.micros) if has_clock else None
+        super().__init__(execution, owner, clock=self.clock)
         self.settings, self.seed = settings, seed
         self.transcript: AgentTranscript | None = None
         self.resume: Resume | None = None
@@ -75,6 +79,11 @@ class GraphRun(Scope):
         self._superstep: object = None
         self._digests: dict[int, tuple[Any, str]] = {}
         self._digesting = threading.Lock()
+
+    def clock_of(self, config: Mapping[str, Any]) -> GraphClock | None:
+        """Returns the clock of the node that has this configuration."""
+        superstep = config.get("metadata", {}).get("langgraph_step")
+        return self.clock and self.clock.of_node(superstep, place_of(config))
 
     def digest_at(self, superstep: object, value: Any) -> str:
         """Parallel nodes share one digest of a value, because each may change it in place."""

@@ -17,6 +17,7 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from .._agents.langchain_hook import fail_task
 from .._functions.branches import overtaken_check
+from .._functions.clock import adapter_clock
 from .._functions.context import dispatch, execution_for
 from .._functions.execution import Execution
 from .._functions.origins import Origin, origin
@@ -26,6 +27,7 @@ from .._transport.loops import settle
 from .._worker import handoffs
 from .._worker.state import Returned, current
 from ..errors import UsageError
+from ._clocks import GraphClock, joining, own_clock
 
 T = TypeVar("T")
 
@@ -45,7 +47,10 @@ active: ContextVar[Scope | None] = ContextVar("standfast.langgraph.scope", defau
 class Scope:
     """A graph run, a node or a tool. Its calls wait until it is opened."""
 
-    def __init__(self, execution: Execution, owner: str, place: str = "") -> None:
+    def __init__(
+        self, execution: Execution, owner: str, place: str = "", clock: GraphClock | None = None
+    ) -> None:
+        """Without a `clock`, its code sees real time and randomness, as a step does."""
         self.execution, self.parent = execution, active.get()
         #: The step that its calls belong to, and their place within that step.
         self.owner, self.place = owner, place
@@ -57,6 +62,7 @@ class Scope:
         self.fatal: Exception | None = None
         self.context = copy_context()
         self.context.run(active.set, self)
+        self.context.run(adapter_clock.set, clock)
         #: The calls that were pending when the code had read a model's stream.
         self._overtaken: list[Future[Returned]] = []
         if current.get() is execution:
@@ -237,7 +243,7 @@ async def on_task(work: Callable[[], Coroutine[Any, Any, T]], is_sync: bool) -> 
     if not scope:
         result = dispatch(execution, work())
         return cast(T, result if is_sync else await result)
-    future = scope.submit(work)
+    future = scope.submit(lambda: joining(work))
     return cast(T, (future.result() if is_sync else await asyncio.wrap_future(future)).unwrap())
 
 
@@ -247,7 +253,7 @@ async def repeated(
     """Runs code that every replay repeats. Call it in the task."""
     outer = active.get()
     owner, before = (outer.owner, outer.place) if outer else ("", "")
-    scope = Scope(execution_for("invoke"), owner, before + place)
+    scope = Scope(execution_for("invoke"), owner, before + place, own_clock())
     scope.is_sequential = is_sequential
     return await scope.run(code, is_sync)
 
