@@ -7,7 +7,7 @@ import { type ModelStepOptions, ModelSteps, STEP_OPTIONS } from "./fetch/model-s
 import { ModelRequest, Outgoing, type Prices } from "./fetch/request.js";
 import { failedResponse } from "./fetch/responses.js";
 import { activeAttempt, activeTask, misuse, type TaskScope } from "./functions/context.js";
-import { LOCAL_TASK } from "./functions/direct-calls.js";
+import { LOCAL_TASK, lostContext } from "./functions/direct-calls.js";
 import { unrecorded } from "./functions/own-data/ownership.js";
 import { isLimited, isMetered } from "./models/budget.js";
 import { refuseModelApproval } from "./models/failures.js";
@@ -79,10 +79,12 @@ export function durableFetch(options: FetchOptions = {}): typeof fetch {
 
   return unrecorded(async (input, init) => {
     const [task, attempt] = [activeTask(), attemptToCharge()];
-    if (!task && !attempt) return send(input, init);
+    const refusal = lostContext("a client with durableFetch()");
+    if (!task && !attempt && !refusal) return send(input, init);
     const outgoing = new Outgoing(send, input, init);
     // The clients fetch a `data:` URL to detect features.
     if (outgoing.url.protocol === "data:" || isAuthentication(outgoing.url)) return outgoing.send();
+    if (refusal) return failedResponse(outgoing, refusal);
     return task ? inTask(task, outgoing) : inStep(attempt as Attempt, outgoing);
   });
 }

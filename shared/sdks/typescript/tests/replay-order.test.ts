@@ -284,6 +284,19 @@ test("a shared queue runs bound callbacks in their own tasks", async () => {
   }
 });
 
+test("a queue that keeps the context of a finished task fails the next with the rewrite", async () => {
+  const app = rig.app();
+  const send = app.step("send", () => "sent");
+  let run: ReturnType<typeof AsyncLocalStorage.snapshot> | undefined;
+  const job = app.task("stale", () => {
+    run ??= AsyncLocalStorage.snapshot();
+    return run(() => send());
+  });
+  rig.serve(app);
+  await rig.result(job.start());
+  await expect(job.start().result()).rejects.toThrow("AsyncLocalStorage.bind(callback)");
+});
+
 test("local steps see the caller's AsyncLocalStorage values", async () => {
   const app = rig.app();
   const tenant = new AsyncLocalStorage<string>();

@@ -6,6 +6,7 @@ import { CallCancelled } from "../errors.js";
 import { stepHandler } from "../functions/bodies.js";
 import { activeAttempt, activeTask, type TaskScope } from "../functions/context.js";
 import { type StepOptions, stepFields } from "../functions/definitions.js";
+import { lostContext } from "../functions/direct-calls.js";
 import type { Execution } from "../functions/execution.js";
 import { BUILT_IN } from "../functions/operations.js";
 import { releaseStream } from "../functions/streams.js";
@@ -125,6 +126,8 @@ class ModelSteps {
   call(send: Send, request: Request): Promise<Reply> | undefined {
     const [task, attempt] = [activeTask(), activeAttempt()];
     if (task) return this.asStep(task, send, request);
+    const refusal = lostContext(`the model ${this.label}`);
+    if (refusal) throw refusal;
     return attempt && this.inStep(attempt, send, request);
   }
 

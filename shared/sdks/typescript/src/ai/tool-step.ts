@@ -17,7 +17,7 @@ import {
   type TaskScope,
 } from "../functions/context.js";
 import { type StepOptions, stepFields, taskFields } from "../functions/definitions.js";
-import { guardOf, inTask, LOCAL_TASK, unguarded } from "../functions/direct-calls.js";
+import { guardOf, inTask, LOCAL_TASK, lostContext, unguarded } from "../functions/direct-calls.js";
 import type { Class } from "../functions/own-data/classes.js";
 import { canInspect } from "../functions/own-data/inspector.js";
 import { unrecorded } from "../functions/own-data/ownership.js";
@@ -192,6 +192,8 @@ export class ToolStep {
     const { key, guard } = this;
     refuseInStep(key, this.stepSetting);
     if (guard && !inTask()) throw unguarded(`the tool ${key}`, guard, "the unwrapped tool");
+    const refusal = lostContext(`the tool ${key}`);
+    if (refusal) throw refusal;
   }
 
   /** If the server asks for the approval, the AI SDK must not end its loop. */

@@ -22,10 +22,8 @@ interface StepScope {
   checkAccess?: () => void;
 }
 
-const contexts = shared(
-  "contexts",
-  () => new AsyncLocalStorage<TaskScope | StepScope | undefined>(),
-);
+/** `null` marks the code that the SDK has taken out of a task. */
+const contexts = shared("contexts", () => new AsyncLocalStorage<TaskScope | StepScope | null>());
 
 /** The functions that the workers of this process are running or have cached. */
 export const executions = shared("executions", () => new TransientSet<Execution>());
@@ -42,7 +40,7 @@ export function runInStep<T>(scope: StepScope, run: () => T): T {
 }
 
 export function runOutsideTask<T>(run: () => T): T {
-  return contexts.run(undefined, run);
+  return contexts.run(null, run);
 }
 
 /** Wraps the body of a step, so that `currentAttempt` works in it and nested calls are detected. */
@@ -98,7 +96,7 @@ export function isMisuse(error: unknown): boolean {
 /** Like `activeTask`, but throws in a step, where the call would silently lose its guarantees. */
 export function callingTask(callee: string): TaskScope | undefined {
   const context = contexts.getStore();
-  if (!context || "execution" in context) return context;
+  if (!context || "execution" in context) return context ?? undefined;
   throw misuse(
     `${callee}() was called inside step ${context.attempt.step}, but steps cannot make durable ` +
       "calls; call it from the task, or move shared code into a plain function",
@@ -114,19 +112,7 @@ export function requireTask(callee: string): TaskScope {
   );
 }
 
-/**
- * Throws if a step that is called outside any task may belong to one. A direct call, such as from a
- * request handler, looks the same, so this needs a function that is waiting for a callback.
- */
-export function refuseLostContext(callee: string): void {
-  if (contexts.getStore()) return;
-  for (const execution of executions) {
-    if (!execution.awaitsCallback) continue;
-    throw new Permanent(
-      `${callee}() was called outside any task while task ${execution.task} waits for a callback, ` +
-        "so it would not be recorded. Event emitters and shared queues lose the task's context: " +
-        "wrap the callback in AsyncResource.bind(), or await the event and then call the step. " +
-        "If the call belongs to no task, wrap it in directly(() => …)",
-    );
-  }
+/** Whether the caller has no context at all, like the host's code or the callback of its pool. */
+export function lacksContext(): boolean {
+  return contexts.getStore() === undefined;
 }

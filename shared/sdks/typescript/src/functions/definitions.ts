@@ -286,10 +286,11 @@ export interface StepFunction<Input, Output> extends HandlerDefinition<Input, Ou
  * that fire in the process cost one recorded value per result. A changed duration is a mismatch.
  *
  * **Shared limiters.** Tasks can share a limiter that keeps each caller's async context, such as
- * async-mutex, or p-limit 5 or newer. With p-queue or an older p-limit, wrap the callback in
- * `AsyncResource.bind()`. If a task waits for over a second for anything but its calls, the suspended
- * code of other tasks may be unwound with `AttemptEnded` to free its permits, and is replayed when it
- * resumes. For a limit that holds across workers and retries, use `concurrency`.
+ * async-mutex, p-limit 5, p-queue 10 or newer. With any other queue, wrap the callback in
+ * `AsyncLocalStorage.bind()`. If a task waits for over a second for anything but its calls, the
+ * suspended code of other tasks may be unwound with `AttemptEnded` to free its permits, and is
+ * replayed when it resumes. For a limit that holds across workers and retries, use
+ * `concurrency`.
  *
  * **Cancellation.** When the task is cancelled, fails or passes its deadline, pending calls throw
  * `TaskCancelled`, and its `signal` is aborted. A pending `setTimeout` fires early, and the next call

@@ -5,7 +5,8 @@ import { shared } from "../copies.js";
 import { Permanent } from "../errors.js";
 import { effectOf } from "../floor.js";
 import type { StepFieldOptions } from "../plan.js";
-import { activeAttempt, activeTask, misuse, refuseLostContext } from "./context.js";
+import { activeAttempt, activeTask, executions, lacksContext, misuse } from "./context.js";
+import { turnOwner } from "./turns.js";
 
 /** Starts the task ID of a direct call. */
 export const LOCAL_TASK = "local-";
@@ -18,8 +19,8 @@ export function inTask(): boolean {
 }
 
 /**
- * Declares that the plain steps that `body` calls belong to no task. You need it only if such a
- * call is refused because a task of this process waits for a callback. In a task it changes nothing.
+ * Declares that the plain steps, tools and models that `body` calls belong to no task. You need it
+ * only if such a call is refused because it may be a task's callback. In a task it changes nothing.
  *
  * A step with `approval`, `effect`, `concurrency` or `rate` still throws.
  */
@@ -48,7 +49,27 @@ export function checkOrigin(name: string): void {
   if (origin === "middleware") {
     throw new Permanent(`${name}() was called by a middleware; call it from the task instead`);
   }
-  if (!origin) refuseLostContext(name);
+  const refusal = lostContext(`${name}()`);
+  if (refusal) throw refusal;
+  if (origin || activeAttempt()) return;
+  for (const { awaitsCallback, task } of executions) {
+    if (awaitsCallback)
+      throw unrecordedCall(`${name}()`, `while task ${task} waits for a callback`);
+  }
+}
+
+/** Returns an error for a call without a context that a task's code has set off, as in a pool. */
+export function lostContext(callee: string): Permanent | undefined {
+  const owner = lacksContext() && !origins.getStore() ? turnOwner() : undefined;
+  return owner && unrecordedCall(callee, `by code that task ${owner.task} has woken`);
+}
+
+function unrecordedCall(callee: string, how: string): Permanent {
+  return misuse(
+    `${callee} was called outside any task ${how}, so it would not be recorded. A pool or queue ` +
+      "can lose the task's context: pass it AsyncLocalStorage.bind(callback). If the call belongs " +
+      "to no task, wrap it in directly(() => …)",
+  );
 }
 
 /** `test` is the code that runs the step without its guard. */

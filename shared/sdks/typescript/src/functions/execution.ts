@@ -704,7 +704,8 @@ function inBranch(spec: CallSpec, withdrawal: AbortSignal | undefined): CallSpec
 
 function abandonment(): AttemptEnded {
   return new AttemptEnded(
-    "this run of the task's code was discarded; the task itself is unaffected",
+    "this run of the task's code was discarded; the task itself is unaffected. If this error " +
+      "reaches another task through a shared queue, pass that AsyncLocalStorage.bind(callback)",
   );
 }
 

@@ -50,7 +50,8 @@ export class UnfinishedBranches {
         `the task returned without awaiting ${listed}. Add \`await\`, and replace ` +
           "forEach(async …) with Promise.all(items.map(…)). If you catch an error of Promise.all, " +
           "use Promise.allSettled instead. To leave a branch behind, run it in race() or " +
-          "timeout(), or start it as a task of its own with task.start()",
+          "timeout(), or start it as a task of its own with task.start(). If a shared queue made " +
+          "the call for another task, pass it AsyncLocalStorage.bind(callback)",
       ),
     );
   }

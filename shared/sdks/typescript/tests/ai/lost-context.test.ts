@@ -1,11 +1,12 @@
 // Calls without the context of a task: those of the host, and those that a pool makes for a task.
 
-import { AsyncResource } from "node:async_hooks";
+import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import OpenAI from "openai";
 import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { durableModel, durableTools } from "../../src/ai.js";
 import { durableFetch } from "../../src/fetch.js";
 import { type App, call, sleep } from "../../src/index.js";
+import { gate } from "../rig.js";
 import { AgentRig, ask } from "./agent-rig.js";
 import { inputSchema } from "./agents/parts.js";
 import { scripted } from "./scripted-model.js";
@@ -20,6 +21,24 @@ function pool(): (job: Job) => Promise<unknown> {
   const pump = setInterval(() => jobs.shift()?.(), 5);
   onTestFinished(() => clearInterval(pump));
   return (job) => new Promise((resolve) => jobs.push(() => resolve(Promise.try(job))));
+}
+
+/** Its loop runs outside any task, and a new job wakes it. */
+function sleepingPool(): (job: Job) => Promise<unknown> {
+  const jobs: Job[] = [];
+  let wake = gate();
+  void (async () => {
+    for (; ; wake = gate()) {
+      await wake.opened;
+      for (const job of jobs) await job();
+      jobs.length = 0;
+    }
+  })();
+  return (job) =>
+    new Promise((resolve) => {
+      jobs.push(() => Promise.allSettled([resolve(Promise.try(job))]));
+      wake.open();
+    });
 }
 
 const JOBS: Record<string, (app: App, effect: () => string) => Promise<Job>> = {
@@ -49,6 +68,15 @@ describe.each(Object.entries(JOBS))("a %s", (_, define) => {
   test("runs once if its callback is bound", async () => {
     const { app, effect, add, job } = await setUp();
     await rig.run(() => add(AsyncResource.bind(job)).then(() => sleep(1)), {}, app);
+    expect(effect).toHaveBeenCalledOnce();
+  });
+
+  test("is refused in a pool that a task wakes, whatever else the task waits for", async () => {
+    const [{ app, effect, job }, add] = [await setUp(), sleepingPool()];
+    const task = await rig.start(() => Promise.all([sleep("1h"), add(job)]), {}, app);
+    await expect(task.result({ timeoutMs: 20_000 })).rejects.toThrow("AsyncLocalStorage.bind(");
+    expect(effect).not.toHaveBeenCalled();
+    await rig.run(() => add(AsyncLocalStorage.bind(job)).then(() => sleep(1)));
     expect(effect).toHaveBeenCalledOnce();
   });
 
