@@ -69,6 +69,16 @@ class OwnData(unittest.TestCase):
 
         self.assertEqual(outcome(job), [["bob", "ana"], {"a": 1}, 2])
 
+    def test_a_module_s_object_is_added_as_a_copy_with_or_without_a_crash(self) -> None:
+        async def job() -> Any:
+            chosen: list[Any] = [1]
+            await sf.run_step("choose", lambda: chosen.append({"mail": SERVICES["mail"]}))
+            await sf.sleep("1h")
+            (mailer := chosen[1]["mail"]).sent.append("mine")
+            return [len(chosen), mailer is SERVICES["mail"], "mine" in SERVICES["mail"].sent]
+
+        self.assertEqual(outcome(job), [2, False, False])
+
     def test_a_failed_closure_keeps_the_changes_of_its_last_attempt(self) -> None:
         def job() -> Any:
             tries: list[int] = []

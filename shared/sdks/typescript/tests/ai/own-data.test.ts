@@ -8,6 +8,7 @@ import { durable } from "../../src/ai.js";
 import { App, currentAttempt, runStep, sleep, unrecorded } from "../../src/index.js";
 import { crashAtEveryBoundary, replay, runTask } from "../../src/testing.js";
 import type { Json } from "../models/wire-formats.js";
+import { gate } from "../rig.js";
 import { inputSchema, prompt } from "./agents/parts.js";
 import { contextOf, withContext } from "./portable.js";
 import { calling, scripted } from "./scripted-model.js";
@@ -81,6 +82,7 @@ class Counter {
 
 const metrics = { calls: 0, hidden: new Counter() };
 let served = 0;
+const PLANS = { pro: { seats: 5 } };
 
 describe.each(Object.entries(FORMS))("a %s", (_, form) => {
   async function define(create: () => Json, change: Change, read: Change = (it) => it.price) {
@@ -134,6 +136,20 @@ describe.each(Object.entries(FORMS))("a %s", (_, form) => {
   ])("is refused for putting a module's object into %s", async (_, change) => {
     const task = await define(() => ({ price: 1 }), change);
     await expect(runTask(task)).rejects.toThrow("the object of a module's variable");
+  });
+
+  test("adds a module's nested object as a copy, with or without a crash", async () => {
+    const task = await define(
+      () => ({ plans: new Set() }),
+      async (it) => {
+        it.plans.add(PLANS.pro);
+        await setImmediate();
+        it.order = { plan: PLANS.pro };
+      },
+      ({ plans, order: { plan } }) => [plan === PLANS.pro, plans.has(plan), ++plan.seats],
+    );
+    expect((await crashAtEveryBoundary(task)).output).toEqual([false, true, 6]);
+    expect(PLANS.pro.seats).toBe(5);
   });
 
   test("keeps the identity of a module's object that the task's data has", async () => {
@@ -290,6 +306,25 @@ test("parallel closures append to one list, and a failing one keeps its change",
     return list.toSorted();
   });
   expect((await runTask(task)).output).toEqual([1, 2, 3]);
+});
+
+test("a closure keeps the object that it has added while a parallel one ends", async () => {
+  const task = new App().task("job", async () => {
+    const rows: { isDone: boolean }[] = [];
+    const [added, ended] = [unrecorded(gate()), unrecorded(gate())];
+    const slow = runStep("slow", async () => {
+      await setImmediate();
+      const row = { isDone: false };
+      rows.push(row);
+      added.open();
+      await ended.opened;
+      row.isDone = true;
+    });
+    await runStep("fast", () => added.opened.then(() => void rows.push({ isDone: true })));
+    await Promise.all([runStep("open", () => ended.open()), slow]);
+    return rows;
+  });
+  expect((await runTask(task)).output).toEqual([{ isDone: true }, { isDone: true }]);
 });
 
 test("the task's code sees a change only with its result, and cannot make it too", async () => {

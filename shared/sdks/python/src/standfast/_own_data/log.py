@@ -94,6 +94,8 @@ class ChangeLog:
         self._unstorable: list[tuple[str, Edit, str]] = []
         #: The calls that had a thread when the task's code last resumed.
         self._threaded: list[Recording] = []
+        #: Whether an entry stores an object of the worker, of which a replay gets a copy.
+        self._has_workers_object = False
 
     @staticmethod
     def join(call: Recording) -> ChangeLog:
@@ -185,6 +187,8 @@ class ChangeLog:
             if changes and changes["log"] == self._id:
                 unsent = self._applied.get(self._id, 0) - changes["count"]
                 del self._entries[: max(len(self._entries) - unsent, 0)]
+                if self._has_workers_object and self._members == [call]:
+                    self._redo_as_replay(call, changes, is_skipped)
             elif changes:
                 self._restore(call, changes, is_skipped)
             elif call.id() in self.edits:
@@ -193,6 +197,13 @@ class ChangeLog:
         finally:
             if call not in self.running:
                 self._forget(call)
+
+    def _redo_as_replay(self, call: Recording, changes: Json, is_skipped: bool) -> None:
+        """Gives this run the same copies. Parallel calls could still be using the originals."""
+        self.observe(_TASK)
+        self._undo(call.id())
+        self._snapshot, self._applied = self._look(), {}
+        self._restore(call, changes, is_skipped)
 
     def _forget(self, call: Recording) -> None:
         del self._pending[call]
@@ -285,6 +296,8 @@ class ChangeLog:
                 while len(writer.numbers) > written:
                     writer.numbers.popitem()
                 self._unstorable.append((author, edit, f"`{before.place(edit)}` ({error})"))
+        shared = workers_objects(self._execution, must_be_current=False)
+        self._has_workers_object |= any(id in shared for id in writer.numbers)
         # A data frame that has been stored must not change in place either.
         added = self._snapshot.opaque_states(writer.numbers)
         for call in self.running:

@@ -65,7 +65,8 @@ export interface WriterOptions {
 
 export class GraphWriter {
   readonly nodes: Node[] = [];
-  private readonly indexes = new Map<object, number>();
+  /** By object, the index of its node. */
+  readonly indexes = new Map<object, number>();
 
   constructor(private readonly options: WriterOptions) {}
 

@@ -24,8 +24,17 @@ export interface Patch {
   context_changes?: string;
 }
 
-/** Compares the objects of an inventory with their contents now. */
-export function writePatch(before: Inventory, classes: Classes): Patch {
+/** By object that a call has added to the task's data, the copy that a replay gets. */
+export type Copies = ReadonlyMap<unknown, unknown>;
+
+/**
+ * Compares the objects of an inventory with their contents now. `readCopies` resolves the patch's
+ * paths, so it needs the old state.
+ */
+export function writePatch(
+  before: Inventory,
+  classes: Classes,
+): { patch: Patch; readCopies(read: (path: Path) => unknown[]): Copies } {
   const writer = new GraphWriter({ classes, known: before, isData, isOuterValue });
   const edits: Patch["edits"] = [];
   for (const [object, old] of before.contents) {
@@ -39,8 +48,15 @@ export function writePatch(before: Inventory, classes: Classes): Patch {
       edits.push({ at, refused: error.message });
     }
   }
-  const { nodes } = writer;
-  return { ...(edits.length > 0 && { edits }), ...(nodes.length > 0 && { nodes }) };
+  const { nodes, indexes } = writer;
+  return {
+    patch: { ...(edits.length > 0 && { edits }), ...(nodes.length > 0 && { nodes }) },
+    readCopies(read) {
+      const reader = new GraphReader(nodes, classes, (path) => read(path).at(-1));
+      const added = [...indexes].filter(([, index]) => nodes[index]?.type);
+      return new Map(added.map(([object, index]) => [object, reader.item([index])]));
+    },
+  };
 }
 
 /**

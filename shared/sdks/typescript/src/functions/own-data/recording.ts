@@ -154,8 +154,8 @@ export class Recording {
   private async finish(watch: Watch): Promise<Patch | undefined> {
     const { data, isSensitive } = this.execution;
     await data.finish(watch);
+    const patch = watch.changes.length > 0 ? this.store(watch) : {};
     const { changes, call } = watch;
-    const patch = changes.length > 0 ? writePatch(data.inventoryBefore(watch), this.classes) : {};
     const touches = ({ changes: others }: Watch) =>
       others.some(({ object }) => changes.some((it) => it.object === object));
     const earlier = data.ended.slice(0, data.ended.indexOf(watch)).filter(touches);
@@ -177,6 +177,15 @@ export class Recording {
     for (const it of [...earlier, absorber]) await it?.report.promise;
     if (Object.keys(patch).length === 0 && changes.length === 0) return undefined;
     return isSensitive || this.call?.spec.step.sensitive ? hidden(patch) : patch;
+  }
+
+  private store(watch: Watch): Patch {
+    const { data } = this.execution;
+    const { patch, readCopies } = writePatch(data.inventoryBefore(watch), this.classes);
+    if (patch.nodes && !patch.edits?.some((it) => it.refused)) {
+      data.useCopies(watch, () => readCopies(pathReader(watch.reach.roots)));
+    }
+    return patch;
   }
 
   private noteAssignments({ reassigned }: Watch): Set<string> {

@@ -19,6 +19,7 @@ import {
   isPrivate,
 } from "./kinds.js";
 import { isShared } from "./ownership.js";
+import type { Copies } from "./patch.js";
 import type { Reach, Variable } from "./reach.js";
 
 export interface Change {
@@ -119,6 +120,27 @@ export class Tracker {
       for (const [key, value] of privates) inventory.contents.get(object)?.set(key, value);
     }
     return inventory;
+  }
+
+  /**
+   * Replaces the objects that an ended attempt has added with the copies that a replay gets, because
+   * a module may hold them too. They stay if a running call can have a reference to them.
+   */
+  useCopies(watch: Watch, read: () => Copies): void {
+    const { changes } = watch;
+    const isInUse = (it: Watch) => changes.some(({ object }) => it.objects.has(object));
+    if (this.running.values().some(isInUse)) return;
+    undo(changes);
+    const copies = read();
+    const copy = (value: unknown) => copies.get(value) ?? value;
+    const copied = ({ drop, set }: Edit): Edit => ({
+      drop: drop.map(copy),
+      set: set.map(([key, value]) => [copy(key), copy(value)]),
+    });
+    watch.changes = changes
+      .filter(({ object }) => !copies.has(object))
+      .map((it) => ({ ...it, undo: copied(it.undo), redo: copied(it.redo) }));
+    redo([...changes.filter(({ object }) => copies.has(object)), ...watch.changes]);
   }
 
   /** Notes the end of an attempt. Its code may still be running, as after a timeout. */
