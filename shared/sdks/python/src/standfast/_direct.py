@@ -1,16 +1,16 @@
-"""Refuses calls that a task or step makes through a thread, process or queue."""
+"""Refuses calls that a task or step makes through a thread or process, outside its context."""
 
 from __future__ import annotations
 
 import contextlib
 
-from ._worker.handoffs import handoff, queued_job
+from ._worker.handoffs import handoff
 from ._worker.state import Returned
 from .errors import UsageError
 
 
 def refuse_lost_call(name: str, *, is_guarded: bool = False) -> None:
-    """Raises if a task or step makes this call through a thread, process or queue.
+    """Raises if a task or step makes this call through a thread or process.
 
     A step's result covers all of its work, so only guarded calls are refused on its behalf.
     """
@@ -26,12 +26,6 @@ def refuse_lost_call(name: str, *, is_guarded: bool = False) -> None:
         f"`{name}` was called from a thread or process that task {found.name} uses, where it "
         "cannot be recorded; use `asyncio.gather` or `standfast.sync.parallel` instead"
     )
-    if found is queued_job.get():
-        error = UsageError(
-            f"`{name}` was called for a job that task {found.name} has put in a queue, so it "
-            "cannot be recorded in that task; make the call in the task, and limit it with a "
-            "shared `asyncio.Semaphore` or the step's `concurrency`"
-        )
     # A thread's or callback's exception would otherwise only be printed.
     if execution := found.owner():
         with contextlib.suppress(RuntimeError):  # The worker has stopped.

@@ -153,8 +153,7 @@ class Step(_Definition[P, R]):
     `UsageError` there. Any other step is a plain function call. Tests can call `step.function(…)`.
 
     **Threads.** A step that a task calls through its own thread, process or pool cannot be
-    recorded, so it raises `UsageError`. So does one that another task or the host calls for a job
-    that a task has put in an `asyncio.Queue` or a `queue.Queue`.
+    recorded, so it raises `UsageError`.
     """
 
     _handler: DefinedStep

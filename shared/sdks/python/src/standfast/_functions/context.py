@@ -7,8 +7,6 @@ from collections.abc import Coroutine
 from contextvars import ContextVar
 from typing import Any
 
-from .._direct import refuse_lost_call
-from .._worker.handoffs import queued_job
 from .._worker.state import AttemptState, current
 from ..errors import UsageError
 from .calls import Call
@@ -26,8 +24,6 @@ def execution_for(name: str) -> Execution:
     """Returns the current function, or explains why `name` cannot be called here."""
     owner = current.get()
     if isinstance(owner, Execution):
-        if (job := queued_job.get()) and job.owner() is not owner:
-            refuse_lost_call(name)
         return owner
     if isinstance(owner, AttemptState):
         raise CalledInStep(

@@ -1,4 +1,4 @@
-"""Remembers which task or step handed work to a thread, process or queue.
+"""Remembers which task or step handed work to a thread or process.
 
 Threads and pools do not inherit context variables, so their code looks just like the host
 application's. Python has no hook for this, so the methods that hand over work are wrapped. Outside
@@ -7,16 +7,12 @@ a task or step, the wrappers pass their arguments on unchanged.
 
 from __future__ import annotations
 
-import asyncio
 import functools
-import inspect
 import multiprocessing
 import multiprocessing.pool
 import os
-import queue
 import threading
 import weakref
-from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
@@ -24,7 +20,6 @@ from multiprocessing.process import BaseProcess
 from typing import Any
 
 from .._delegation import NO_DELEGATION, Delegation, acting, of_claim
-from .._own_data.objects import has_parts, parts_of
 from .state import AttemptState, current
 
 _POOL_METHODS = ("apply_async", "_map_async", "imap", "imap_unordered")
@@ -51,22 +46,18 @@ class Handoff:
 _handoff: ContextVar[Handoff | None] = ContextVar("standfast.handoff", default=None)
 _is_submitting = ContextVar("standfast.is_submitting", default=False)
 
-queued_job: ContextVar[Handoff | None] = ContextVar("standfast.queued_job", default=None)
-"""The task whose job the caller has taken from a queue, until it takes that queue's next item."""
-
 pool_jobs: set[Future[Any]] = set()
 """The unfinished work that tasks and steps have handed to executors, as with `to_thread`."""
 
 
 def handoff() -> Handoff | None:
     """Returns the task or step that code without a context works for, if any."""
-    found = queued_job.get() or _handoff.get()
-    return found or getattr(multiprocessing.current_process(), "_standfast_handoff", None)
+    return _handoff.get() or getattr(multiprocessing.current_process(), "_standfast_handoff", None)
 
 
 def owner() -> Any:
     """Returns the `Execution` or `AttemptState` that the caller runs in or works for, if any."""
-    return current.get() or ((found := queued_job.get() or _handoff.get()) and found.owner())
+    return current.get() or ((found := _handoff.get()) and found.owner())
 
 
 def started_for() -> Delegation:
@@ -123,55 +114,6 @@ def track_handoffs() -> None:
     _wrap(Future, "add_done_callback", _add_callback)
     for name in _POOL_METHODS:
         _wrap(multiprocessing.pool.Pool, name, _submit)
-    _track_jobs(asyncio.Queue, "put_nowait")
-    _track_jobs(queue.Queue, "put")
-
-
-def _track_jobs(cls: type, name: str) -> None:
-    put = getattr(cls, name)
-
-    @functools.wraps(put)
-    def wrapper(self: Any, item: Any, *args: Any, **kwargs: Any) -> Any:
-        if not (getattr(code := current.get(), "is_scheduler", False) and _is_job(item)):
-            return put(self, item, *args, **kwargs)
-        if not isinstance(self._get, _Jobs):  # Other queues keep their speed.
-            self._get = _Jobs(self._get)
-        senders = self._get.senders.setdefault(id(item), deque())
-        senders.append(Handoff(code))
-        try:
-            return put(self, item, *args, **kwargs)
-        except (asyncio.QueueFull, queue.Full):
-            self._get.pop_sender(item)
-            raise
-
-    setattr(cls, name, wrapper)
-
-
-def _is_job(item: Any) -> bool:
-    """A job is or has code to run, or a future for its result. A pool's connection has neither."""
-    attributes, items = parts_of(item) if has_parts(item) else ({}, None)
-    parts = item, *attributes.values(), *(items.values() if type(items) is dict else items or ())
-    return any(callable(it) or inspect.isawaitable(it) or isinstance(it, Future) for it in parts)
-
-
-class _Jobs:
-    """Takes the place of a queue's `_get`, which runs in the consumer's context."""
-
-    def __init__(self, get: Callable[[], Any]) -> None:
-        self._get = get
-        #: By the ID of a waiting job.
-        self.senders: dict[int, deque[Handoff]] = {}
-
-    def __call__(self) -> Any:
-        queued_job.set(self.pop_sender(item := self._get()))
-        return item
-
-    def pop_sender(self, item: Any) -> Handoff | None:
-        senders = self.senders.get(id(item))
-        sender = senders.popleft() if senders else None
-        if not senders:
-            self.senders.pop(id(item), None)
-        return sender
 
 
 def _wrap(cls: type, name: str, replacement: Callable[..., Any]) -> None:
