@@ -152,7 +152,7 @@ async fn an_unsaved_turns_receipt_is_taken_in_a_data_directory_in_format_23() {
     assert!(run(&["verify", &find("cancelled").unwrap()]).contains("the hash chain is intact"));
     run(&["conversation", "send", "chat", "k", "--payload", "5", "--no-wait"]);
     let turn = wait::until("the result", async || find("completed")).await;
-    assert_eq!(run(&["result", &turn]).trim(), r#""paid by the old build""#);
+    assert_eq!(result_of(directory, &turn), "paid by the old build");
 }
 
 #[tokio::test]
@@ -168,7 +168,7 @@ async fn a_repeated_detached_task_pays_once_in_a_data_directory_in_format_24() {
         run(&["signal", "go", "--task", task]);
     }
     let payments = [second, first].map(|task| {
-        assert_eq!(run(&["result", task]).trim(), r#""paid by the new build""#);
+        assert_eq!(result_of(directory, task), "paid by the new build");
         run(&["events", task]).matches("effect_intended").count()
     });
     assert_eq!(payments.iter().sum::<usize>(), 1);
@@ -185,7 +185,7 @@ async fn approved_closures_of_format_24_continue_as_named_steps() {
     // The second closure was approved but has not run, and its approval cannot be carried over.
     let request = run(&["approve", task, "--wait", "--yes"]);
     assert!(request.contains(r#"refund {"cents":20}"#), "{request}");
-    let result: Value = serde_json::from_str(&run(&["result", task])).unwrap();
+    let result = result_of(directory, task);
     assert_eq!(result, json!(["10 paid by a closure", "20 paid by a step"]));
     assert!(run(&["verify", task]).contains("the hash chain is intact"));
 }
@@ -204,7 +204,7 @@ async fn a_task_keeps_its_slot_and_its_approval_in_a_data_directory_in_format_25
         (first, json!(["100 paid by the old build", "900 paid by the new build"])),
         (second, json!(["5 paid by the new build"])),
     ] {
-        assert_eq!(serde_json::from_str::<Value>(&run(&["result", task])).unwrap(), expected);
+        assert_eq!(result_of(directory, task), expected);
         assert!(run(&["verify", task]).contains("the hash chain is intact"));
     }
 }
@@ -218,7 +218,7 @@ async fn an_approved_function_continues_from_a_data_directory_in_format_26() {
     let page = binary::run_json(directory, &["list"], &[0]);
     let task = page["tasks"][0]["id"].as_str().unwrap();
     run(&["approve", task, "--yes"]);
-    let result: Value = serde_json::from_str(&run(&["result", task])).unwrap();
+    let result = result_of(directory, task);
     assert_eq!(result, json!(["100 paid by the old build", "900 paid by the new build"]));
     assert!(run(&["verify", task]).contains("the hash chain is intact"));
 }
@@ -232,7 +232,7 @@ async fn a_function_keeps_its_clock_seed_and_large_values_in_a_data_directory_in
     let page = binary::run_json(directory, &["list"], &[0]);
     let task = page["tasks"][0]["id"].as_str().unwrap();
     run(&["approve", task, "--yes"]);
-    let result: Value = serde_json::from_str(&run(&["result", task])).unwrap();
+    let result = result_of(directory, task);
     assert_eq!(result, json!([300_000, 270_000]));
     assert!(run(&["verify", task]).contains("the hash chain is intact"));
 }
@@ -262,9 +262,15 @@ async fn result_of_job(format: &str, signal: Option<&str>) -> Value {
     if let Some(signal) = signal {
         run(&["signal", signal, "--task", task]);
     }
-    let result = serde_json::from_str(&run(&["result", task])).unwrap();
+    let result = result_of(directory, task);
     assert!(run(&["verify", task]).contains("the hash chain is intact"));
     result
+}
+
+/// Reads only stdout, because the command reports on stderr while a task waits.
+fn result_of(directory: &Path, task: &str) -> Value {
+    let output = binary::run(directory, &["result", task]);
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", output_text(&output)))
 }
 
 /// Starts a server on a copy of a sample, and the sample's worker.
