@@ -31,6 +31,7 @@ impl Oracle<'_> {
             let earlier = self.requests("pay").filter(|(it, run)| {
                 it.acted.is_some_and(|at| at < acted)
                     && self.family(self.task(run)) == family
+                    && !self.is_deleted(it, payment.moment)
                     && !self.refunds(it).any(|refund| refund.moment < payment.moment)
             });
             let earlier = earlier.map(|(it, _)| it).filter(|it| !self.was_ruled_out(it));
@@ -61,7 +62,8 @@ impl Oracle<'_> {
     fn check_identical(&self, payment: &ReceivedRequest, earlier: &[&ReceivedRequest]) {
         let Some(last) = earlier.last() else { return };
         let sender = self.journal.sender(payment);
-        let (task, moment) = (self.task(sender), payment.moment);
+        // The provider may execute requests in another order than it has received them.
+        let (task, moment) = (self.task(sender), payment.acted.unwrap_or(payment.moment));
         let is_earlier = |key: &Value| earlier.iter().any(|it| *key == it.request.key);
         let is_declared = |run: &Run| self.definition(task, &run.step)["effect"].is_object();
         let runs = self.journal.runs.iter().filter(|run| {
@@ -71,12 +73,14 @@ impl Oracle<'_> {
                 && is_declared(run) == is_declared(sender)
                 && run.input["cents"] == sender.input["cents"]
         });
+        let runs = runs.chain(earlier.iter().map(|it| self.journal.sender(it)));
         let mut orders = BTreeSet::from_iter(runs.map(|run| order(self.task(run), &run.step)));
         let taken = self.family_events(task, "repeat_decided", moment);
         let taken = taken.filter(|(_, it)| is_earlier(&it.data["earlier"]["key"]));
         orders.extend(taken.map(|(task, it)| order(task, &it.step)));
         let decisions = self.family_events(task, "hold_answered", moment).filter(|(task, it)| {
-            it.data["answer"] == "send_also" && is_earlier(shown_key(task, it))
+            let shown = shown_key(task, it);
+            it.data["answer"] == "send_also" && (is_earlier(shown) || *shown == payment.request.key)
         });
         let holds = earlier.len() < orders.len() + decisions.count();
         let detail = format_args!("{} repeats {}", payment.request.key, last.request.key);
@@ -115,6 +119,15 @@ impl Oracle<'_> {
         let detail = format_args!("{} replaces {}", payment.request.key, earlier.request.key);
         let holds = is_decided || is_taken;
         self.require(Check::ChangedPaymentWasDecided, holds, task, payment.moment, detail);
+    }
+
+    /// Returns true if a purge has deleted every task that has sent a payment or taken its receipt.
+    fn is_deleted(&self, payment: &ReceivedRequest, moment: u64) -> bool {
+        let sender = self.task(self.journal.sender(payment));
+        let takers = self.family_events(sender, "repeat_decided", moment);
+        let mut takers = takers.filter(|(_, it)| it.data["earlier"]["key"] == payment.request.key);
+        let is_erased = |task: &Task| task.erased.is_some_and(|at| at < moment);
+        is_erased(sender) && takers.all(|(task, _)| is_erased(task))
     }
 
     /// Returns true if an operator or a check has truthfully said that a payment had not happened,

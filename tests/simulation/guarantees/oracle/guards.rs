@@ -37,8 +37,8 @@ impl Oracle<'_> {
         tasks
     }
 
-    /// Returns a task and the ancestors whose limits it draws on. A detached task has a budget of
-    /// its own only after a grant.
+    /// Returns a task and the ancestors whose limits it draws on. A detached task draws on the
+    /// budgets that existed when it was started, until it gets a grant.
     fn funding(&self, task: &Task, moment: u64) -> Vec<&Task> {
         let mut tasks = self.governing(task, moment);
         let last = tasks[tasks.len() - 1];
@@ -49,7 +49,13 @@ impl Oracle<'_> {
         });
         let is_granted = below.any(|it| it.between(0, moment).any(|it| self.is_grant(it, "limit")));
         if let Some(starter) = starter.filter(|_| !is_granted) {
-            tasks.extend(self.funding(&self.journal.tasks[starter], moment));
+            let starter = &self.journal.tasks[starter];
+            let mut plans = starter.between(0, last.created());
+            let plan =
+                plans.rfind(|it| it.kind == "children_planned" && it.step == last.parent_step);
+            let started = plan.map_or(last.created(), |it| it.moment);
+            let owners = self.funding(starter, moment).into_iter();
+            tasks.extend(owners.filter(|owner| self.budget(owner, started).is_some()));
         }
         tasks
     }
