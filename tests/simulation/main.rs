@@ -237,6 +237,11 @@ fn regression_seeds_pass() {
         ("a deleted source appears to be damaged", guarantees::run_seed(1675)),
         ("a decision covers a key that another task has resent", guarantees::run_seed(101)),
         ("the loser of a race repeats its fallback after a hold", guarantees::run_seed(311)),
+        ("an idempotent call gets a new key after a restore", guarantees::run_seed(136)),
+        ("an idempotent call gets a new key after a lost race", guarantees::run_seed(262)),
+        ("a fork does not know a payment that a restore has lost", guarantees::run_seed(94)),
+        ("a failover loses a step, but not its child task", guarantees::run_seed(640)),
+        ("a failover loses a child task, but not its start", guarantees::run_seed(808)),
         ("a restore revives a cancelled task", guarantees::lost_writes::run_seed(386)),
         ("a restore repeats a payment", guarantees::lost_writes::run_seed(470)),
     ];

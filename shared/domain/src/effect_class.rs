@@ -41,9 +41,8 @@ impl EffectClass {
         Self::ALL.into_iter().find(|class| class.as_str() == text)
     }
 
-    /// Returns true if an intent is stored before the effect is sent, which requires a store that
-    /// never loses an acknowledged write.
-    pub fn needs_durable_store(self) -> bool {
+    /// Returns true if an effect with an unknown outcome cannot simply be resent.
+    pub fn needs_known_outcome(self) -> bool {
         match self {
             Self::Checkable | Self::Irreversible => true,
             Self::None | Self::Idempotent => false,

@@ -37,6 +37,9 @@ pub enum CommandRejection {
     /// The step has a `once` key, which the engine must acquire before it repeats the claim.
     #[error("claim step `{0}`: it must acquire its `once` key first")]
     OnceKeyRequired(StepId),
+    /// The store has been restored, so the engine must repeat the claim with the lost effects.
+    #[error("claim step `{0}`: its effect must be compared with the recovery log first")]
+    LostEffectsRequired(StepId),
     /// The step is waiting for a limit.
     #[error("claim step `{0}`: it is waiting for a concurrency or rate limit")]
     Throttled(StepId),

@@ -8,6 +8,7 @@ use crate::error::DecideError;
 use crate::flow::once::{OnceKey, OnceRecord};
 use crate::ids::{HandlerName, Principal, StepId, TaskId};
 use crate::plan::EffectClass;
+use crate::state::ledger::{Entry, EntryStatus};
 use crate::state::record::{Effect, Key, Payload, Record, StopMode};
 use crate::state::view::View;
 use crate::time::Time;
@@ -46,8 +47,7 @@ impl StorePause {
     /// Returns true if it stops an effect of this class, or a step that declares one.
     pub fn stops(self, class: EffectClass) -> bool {
         match self {
-            Self::Unreplicated => class.needs_durable_store(),
-            Self::Unverified | Self::Recovering => class != EffectClass::None,
+            Self::Unreplicated | Self::Unverified | Self::Recovering => class != EffectClass::None,
             Self::Reapplying => true,
         }
     }
@@ -134,11 +134,78 @@ pub struct LoggedEffect {
     /// The conversation, the first task of the chain, or the root of its task. For a fork, it is
     /// that of the original.
     pub job: TaskId,
+    /// See [`Job::fork`](crate::state::ledger::Job::fork).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fork: Option<TaskId>,
     pub handler: String,
     pub request_sha256: String,
     /// Present if it is known to have happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt: Option<Payload>,
+    /// Whether its provider deduplicates requests by their key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_idempotent: bool,
+}
+
+impl LoggedEffect {
+    /// Describes the effect that a step is about to send, if it has one. `job` is [`Self::job`].
+    pub fn of(
+        view: &View,
+        step: &StepId,
+        name: &str,
+        job: &TaskId,
+    ) -> Result<Option<Self>, DecideError> {
+        let handler = view.definition(step)?.plan.uses.as_str().to_owned();
+        let recorded = view.effects(step)?.remove(name);
+        let (id, class, request_sha256) = match recorded.as_ref().filter(|it| it.is_open()) {
+            Some(it) => (IntentId::of(view.task(), step, name, it), it.class, &it.request_sha256),
+            // Its claim is the intent, which only the ledger has.
+            None => {
+                let entry = view.entry_of_key(&view.effect_key(step, name)?)?;
+                let Some(entry) = entry.filter(|it| it.status == EntryStatus::Open) else {
+                    return Ok(None);
+                };
+                let id = IntentId {
+                    key: entry.key.clone(),
+                    intended_at: entry.at,
+                    task: view.task().clone(),
+                    step: step.clone(),
+                    name: name.to_owned(),
+                    generation: recorded.as_ref().map_or(1, |it| it.generation),
+                };
+                (id, entry.class, &entry.request_sha256)
+            }
+        };
+        let (job, request_sha256) = (job.clone(), request_sha256.clone());
+        let is_idempotent = class == EffectClass::Idempotent;
+        let fork = view.job()?.fork;
+        Ok(Some(Self { id, job, fork, handler, request_sha256, receipt: None, is_idempotent }))
+    }
+
+    /// Returns true if it is idempotent, and the ledger of a view's job has it under its key.
+    pub fn is_resent(&self, view: &View) -> Result<bool, DecideError> {
+        let is_same = |it: &Entry| {
+            it.status != EntryStatus::NotSent && it.request_sha256 == self.request_sha256
+        };
+        Ok(self.is_idempotent && view.entry_of_key(&self.id.key)?.is_some_and(is_same))
+    }
+
+    /// Returns true if a step's effect has taken its place.
+    pub fn is_reached_by(
+        &self,
+        view: &View,
+        step: &StepId,
+        name: &str,
+    ) -> Result<bool, DecideError> {
+        if self.is_idempotent {
+            return Ok(view.effect_key(step, name)? == self.id.key && self.is_resent(view)?);
+        }
+        Ok(view.effects(step)?.get(name).is_some_and(|it| {
+            (it.is_confirmed() || it.is_open())
+                && it.sent_key(view.task(), step, name) == self.id.key
+                && it.request_sha256 == self.request_sha256
+        }))
+    }
 }
 
 /// An operator's decision that a task may do less.

@@ -238,6 +238,7 @@ impl From<CommandRejection> for ApiError {
             CommandRejection::NotClaimable { .. }
             | CommandRejection::PermitRequired(_)
             | CommandRejection::OnceKeyRequired(_)
+            | CommandRejection::LostEffectsRequired(_)
             | CommandRejection::Throttled(_)
             | CommandRejection::NotStoppable { .. }
             | CommandRejection::StepNotSteerable { .. }

@@ -5,6 +5,7 @@ use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::rules::{Command, TimerKind};
 use standfast_domain::state::record::ChildPosition;
+use standfast_domain::state::record::Key;
 
 use super::scenario::{Scenario, step, with};
 
@@ -358,8 +359,14 @@ async fn an_added_approval_does_not_cover_a_later_step_in_a_fork() {
 async fn a_repeated_request_mentions_the_confirmed_effect() {
     let task = approved(&[step("pay", &["ask"])]).await;
     task.pay("pay", 10).await;
+    let engine = task.world.api.engine();
+    engine.start_notifications();
     task.rewind(json!({ "to": "pay" })).await;
     let key = format!("{}/pay/pay/1", task.task);
+    let events = engine.read_header(&task.id()).await.unwrap().unwrap().next_event;
+    let outbox = Vec::from_iter((0..events).map(|it| Key::Outgoing(it.to_string())));
+    let notifications = format!("{:?}", engine.read(&task.id(), &outbox).await.unwrap());
+    assert!(notifications.contains(&format!("Already sent: {key}")), "{notifications}");
     assert_eq!(task.question("pay").await["confirmed_effects"], json!([key]));
     let why = task.get("explain").await["why"]["text"].to_string();
     assert!(why.contains(&format!("already sent: {key}")), "{why}");

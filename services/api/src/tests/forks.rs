@@ -191,3 +191,21 @@ async fn only_the_source_undoes_an_inherited_effect_and_its_previews_name_the_fo
     assert_ne!(landed["effects"][0]["can_be_undone"], true, "{landed}");
     assert!(landed["text"].to_string().contains("only that task can undo it"), "{landed}");
 }
+
+#[tokio::test]
+async fn the_undo_preview_of_a_fork_names_the_source_that_has_taken_its_receipt() {
+    let wait = json!({ "id": "wait", "uses": "timer", "with": { "for": "1h" } });
+    let pay = with(step("pay", &[]), json!({ "undo": { "uses": "echo", "with": {} } }));
+    let source = Scenario::start(json!([pay, wait])).await;
+    source.ok("own", "pause", json!({})).await;
+    let fork = source.fork(json!({})).await;
+    assert_eq!(fork.pay("pay", 10).await["do"], "send");
+    let request = json!({ "to": "pay", "undo_all": true });
+    assert_eq!(fork.ok("own", "rewind/plan", request.clone()).await["forks"], Value::Null);
+
+    source.ok("own", "resume", json!({})).await;
+    assert_eq!(source.pay("pay", 10).await["do"], "kept");
+    assert_eq!(fork.ok("own", "rewind/plan", request).await["forks"], json!([source.task]));
+    let preview = fork.get("stop-plan?mode=undo").await["text"].to_string();
+    assert!(preview.contains(&format!("undone side effects: {}", source.task)), "{preview}");
+}

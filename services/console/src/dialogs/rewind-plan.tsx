@@ -161,7 +161,7 @@ function warningLines({ signals = [], cleaned_up = [], forks = [] }: RewindPlan)
   const warnings: [string[], string][] = [
     [signals, "These waits lose their signals. Send them again, with new IDs"],
     [cleaned_up, "These cleanups have run, so the code may use something that they released"],
-    [forks, "These forks keep the receipts of undone side effects"],
+    [forks, "These tasks keep the receipts of undone side effects"],
   ];
   return warnings
     .filter(([names]) => names.length > 0)

@@ -58,6 +58,7 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         CommandRejection::NotClaimable { .. }
         | CommandRejection::PermitRequired(_)
         | CommandRejection::OnceKeyRequired(_)
+        | CommandRejection::LostEffectsRequired(_)
         | CommandRejection::Throttled(_)
         | CommandRejection::NotStoppable { .. }
         | CommandRejection::StepNotSteerable { .. }

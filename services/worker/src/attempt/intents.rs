@@ -67,7 +67,7 @@ impl IntentRecorder for ClaimIntentRecorder {
     async fn may_send(&self, request_timeout: Duration) -> SendPermission {
         self.claim.driver.handle(Input::EffectRequested {
             effect: MAIN_EFFECT.to_owned(),
-            intent: self.declared.class.needs_durable_store(),
+            intent: self.declared.class.needs_known_outcome(),
             window: SEND_WINDOW.to_std(),
             request_timeout,
         });

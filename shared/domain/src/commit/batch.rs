@@ -1,30 +1,30 @@
 //! Decides a task's pending commands as one batch. If records are missing, the caller loads them
 //! and runs the batch again.
 
+mod chained_claim;
 pub mod dry_run;
 mod prefetch;
 pub mod trial;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use crate::commit::CommitId;
 use crate::commit::stage::{StagedCommit, stage};
 use crate::error::{CommandRejection, DecideError};
 use crate::flow::LimitRequest;
-use crate::ids::{Principal, Queue, StepId, WorkerId};
+use crate::ids::{Principal, Queue, StepId};
 use crate::plan::StepPlan;
-use crate::plan::definition::HandlerSet;
 use crate::rules::{
     Command, Decision, DecisionContext, Resolution, RewindTarget, StepReads, decide, guarded_keys,
     is_written_at_creation, prefetch_keys, to_resolve,
 };
 use crate::state::event::{Change, Event};
 use crate::state::evolve::{event_time, evolve};
-use crate::state::record::{ClaimRequestId, Key, Payload, Phase, StepStatus};
+use crate::state::record::{Key, Payload, Phase, StepStatus};
 use crate::state::view::{FollowUp, Savepoint, View};
-use crate::time::{Span, Time};
+use crate::time::Time;
 
+pub use self::chained_claim::ChainedClaim;
 pub use self::prefetch::claim_keys;
 pub use self::prefetch::input_keys;
 use self::prefetch::{dependent_keys, records_to_return, with_releases};
@@ -88,6 +88,8 @@ pub struct BatchContext<'a> {
     /// Whether to write notifications to the outbox.
     pub notifies: bool,
     pub pause: Option<crate::recovery::StorePause>,
+    /// See [`DecisionContext::recovered_at`].
+    pub recovered_at: Option<Time>,
     /// Whether retry delays get jitter.
     pub jitter: bool,
 }
@@ -109,38 +111,6 @@ pub struct BatchCommand<'a> {
     pub wanted_keys: &'a [Key],
     /// Set if the calling worker wants to claim its next step in the same commit.
     pub chained_claim: Option<&'a ChainedClaim>,
-}
-
-/// A worker's request to claim its next step in the commit that stores its outcome. Only a step
-/// that the batch releases on the same queue qualifies.
-#[derive(Clone, Debug)]
-pub struct ChainedClaim {
-    pub queue: Queue,
-    pub worker: WorkerId,
-    /// The principal that the worker acts as.
-    pub principal: Principal,
-    /// How long the claim lasts unless renewed.
-    pub length: Span,
-    /// The handlers that the worker has.
-    pub handlers: Arc<HandlerSet>,
-    /// Identifies the claim request, so that a claim that never reached its worker can be found.
-    pub request: Option<ClaimRequestId>,
-}
-
-impl ChainedClaim {
-    /// Returns the command that claims a step for the worker.
-    pub fn claim(&self, step: StepId, attempt: u32) -> Command {
-        Command::ClaimStep {
-            step,
-            attempt: Some(attempt),
-            worker: self.worker.clone(),
-            length: self.length,
-            handlers: Some(self.handlers.clone()),
-            request: self.request.clone(),
-            connected: None,
-            permit: None,
-        }
-    }
 }
 
 /// The result of deciding a batch. It is passed in a `Box`, because it is large and moved often.
@@ -432,8 +402,9 @@ fn apply_decision(
 ) -> Result<(), DecideError> {
     let header = view.knows(&Key::Header).then(|| view.header().ok()).flatten();
     let now = event_time(header, context.now);
-    let BatchContext { changes_max, pause, jitter, .. } = *context;
-    let given = DecisionContext { now, actor: actor.clone(), changes_max, pause, jitter };
+    let BatchContext { changes_max, pause, recovered_at, jitter, .. } = *context;
+    let given =
+        DecisionContext { now, actor: actor.clone(), changes_max, pause, recovered_at, jitter };
     let Decision { changes, payloads } = decide(view, command, &given)?;
     let ahead = matches!(command, Command::Submit(submission) if submission.prewritten);
     for (key, record) in payloads {

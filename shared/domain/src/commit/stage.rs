@@ -8,12 +8,14 @@ use crate::error::DecideError;
 use crate::flow::{LimitId, LimitKind, Ticket};
 use crate::ids::{Queue, StepId, TaskId};
 use crate::mailbox::mail_check;
+use crate::queries::repeats::sent_effects_note;
 use crate::queries::results::queue_deliveries;
 use crate::queries::results::{self, ResultStatus};
 use crate::state::event::{
     Change, Event, PolicyChange, Suspension, Throttling, children_change, effect_outcome,
     encode_event,
 };
+use crate::state::hold::HoldReason;
 use crate::state::index::SEPARATOR;
 use crate::state::index::TIMERS;
 use crate::state::index::{
@@ -475,6 +477,12 @@ fn may_start(view: &View, step: &StepId) -> bool {
 /// Adds the notifications for the events to the outbox.
 fn add_notifications(view: &mut View, events: &[Event]) -> Result<(), DecideError> {
     for mut notification in notifications(view, events)? {
+        if let Some(hold) =
+            notification.hold.as_mut().filter(|it| it.reason == HoldReason::Approval)
+            && let Some(step) = &hold.step
+        {
+            hold.message += &sent_effects_note(view, step)?;
+        }
         if view.meta()?.flow.publish_result
             && notification.continued_as.is_none()
             && let ResultStatus::Completed(result) = results::status(view)?

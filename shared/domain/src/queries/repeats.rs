@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use crate::canonical::digest_of;
 use crate::error::DecideError;
+use crate::ids::StepId;
 use crate::plan::EffectClass;
-use crate::rules::effects::ledger::{NewEffect, Verdict, judge};
+use crate::rules::effects::ledger::{NewEffect, Verdict, judge, taker};
 use crate::rules::once;
 use crate::state::ledger::{EarlierEffect, EntryStatus};
 use crate::state::record::{Definition, Key, MAIN_EFFECT, is_declared};
@@ -30,6 +31,13 @@ pub fn earlier_outcome(
         Some(EntryStatus::NotSent | EntryStatus::Undone) => EarlierOutcome::NotApplied,
         Some(EntryStatus::Open) | None => EarlierOutcome::Uncertain,
     })
+}
+
+/// Returns true if another step of its run has taken the effect that a held step may repeat.
+pub fn is_taken(view: &View, step: &StepId, earlier: &EarlierEffect) -> Result<bool, DecideError> {
+    view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    let Some(entry) = view.entry_of_key(&earlier.key)? else { return Ok(false) };
+    Ok(taker(view, view.definition(step)?, &*view.step(step)?, entry)?.is_some())
 }
 
 /// The earlier effects of a step that is waiting to run.
@@ -105,4 +113,18 @@ pub fn earlier_effects(
         }
     }
     Ok(earlier)
+}
+
+/// Returns the sentences that tell an approver which effects of a step have already happened.
+pub(crate) fn sent_effects_note(view: &View, step: &StepId) -> Result<String, DecideError> {
+    view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    if state.effects == 0 && definition.plan.effect.is_none() {
+        return Ok(String::new());
+    }
+    let keys = earlier_effects(view, definition, view.step_input(definition, &state)?)?.keys;
+    Ok(match keys.is_empty() {
+        true => String::new(),
+        false => format!(". Already sent: {}. Approving does not repeat it", keys.join(", ")),
+    })
 }

@@ -26,7 +26,7 @@ pub struct RewindPlan {
     pub effects: Vec<RewoundEffect>,
     /// What happens to the child tasks of the affected steps.
     pub tasks: Vec<RewoundTasks>,
-    /// The forks that keep the receipt of an effect that is undone.
+    /// The other copies of its job that keep the receipt of an effect that is undone.
     pub forks: Vec<TaskId>,
     /// True if the task has ended, and the rewind reopens it.
     pub reopens: bool,

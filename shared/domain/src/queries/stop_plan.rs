@@ -17,7 +17,7 @@ mod settlement;
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::TaskId;
-use crate::state::record::{Fork, Key, Phase, StopMode, TaskOutcome};
+use crate::state::record::{Fork, Key, Phase, StopMode, TaskOutcome, effect_key};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -48,7 +48,7 @@ pub struct StopPlan {
     pub digest: String,
     /// False if too many steps are ready for the digest to cover which of them are claimed.
     pub covers_claims: bool,
-    /// The forks that keep the receipt of an effect that the stop undoes.
+    /// The other copies of its job that keep the receipt of an effect that the stop undoes.
     pub forks: Vec<TaskId>,
     /// The open tasks that it has started detached. They keep running.
     pub detached: Vec<TaskId>,
@@ -57,13 +57,29 @@ pub struct StopPlan {
 }
 
 impl StopPlan {
-    /// Notes which of the task's forks have inherited an effect that the stop undoes.
-    pub fn add_forks(&mut self, forks: &[Fork]) {
+    /// Returns those of the task's `forks` that have inherited an effect which the stop undoes, and
+    /// the other copies of its job that have taken a receipt since.
+    pub fn copies_with_receipts(
+        &self,
+        view: &View,
+        forks: &[Fork],
+    ) -> Result<Vec<TaskId>, DecideError> {
         let undone =
             self.items.iter().filter(|it| matches!(it.action, PlannedAction::Undone { .. }));
         // An earlier generation has no time, so any fork may have inherited it.
-        let first = undone.map(|item| item.since.unwrap_or(Time(0))).min();
-        self.forks = first.map(|at| Fork::inheriting(forks, at)).unwrap_or_default();
+        let first = undone.clone().map(|item| item.since.unwrap_or(Time(0))).min();
+        let Some(first) = first else { return Ok(Vec::new()) };
+        let keys = undone.filter_map(|item| match &item.subject {
+            StopSubject::Effect { step, name, generation } => {
+                Some(effect_key(item.task.as_ref().unwrap_or(view.task()), step, name, *generation))
+            }
+            _ => None,
+        });
+        let (mut copies, mut forks) =
+            (view.copies_with_receipts(keys)?, Fork::inheriting(forks, first));
+        copies.retain(|it| !forks.contains(it));
+        forks.extend(copies);
+        Ok(forks)
     }
 }
 

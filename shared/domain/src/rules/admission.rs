@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::approvals::{self, StepReads, ask};
 use super::attempts::end_attempt;
+use super::effects::lost::{self, LostEffects};
 use super::effects::repeats;
 use super::functions::build_rule::{BuildRule, BuildVerdict};
 use super::functions::connected::ConnectedBuilds;
@@ -67,6 +68,7 @@ pub(super) enum Stage<'a> {
         permit: Option<&'a Permit>,
         handlers: Option<&'a HandlerSet>,
         connected: Option<&'a ConnectedBuilds>,
+        lost: Option<&'a LostEffects>,
     },
     Intent(Sending<'a>),
 }
@@ -288,9 +290,10 @@ fn new_approval(it: &mut Candidate<'_>) -> Verdict {
 fn repeated_effect(it: &mut Candidate<'_>) -> Verdict {
     let Candidate { view, definition, state, given, .. } = *it;
     match it.stage {
-        Stage::Claim { .. } if definition.plan.effect_class() != EffectClass::None => {
+        Stage::Claim { lost, .. } if definition.plan.effect_class() != EffectClass::None => {
             let input = view.step_input(definition, state)?;
-            match repeats::before_claim(view, definition, state, input, given.now)? {
+            let lost = lost::for_claim(definition, lost, given)?;
+            match repeats::before_claim(view, definition, state, input, lost, given.now)? {
                 Next::Run(changes) => it.admitted.matched = changes,
                 Next::Instead(decision) => return Ok(Some(decision)),
             }
@@ -303,7 +306,7 @@ fn repeated_effect(it: &mut Candidate<'_>) -> Verdict {
         } if state.effects > 0 || view.header()?.is_rerun() => {
             let input = with.as_ref().unwrap_or(&definition.plan.with);
             let Next::Instead(instead) =
-                repeats::before_claim(view, definition, state, input, given.now)?
+                repeats::before_claim(view, definition, state, input, None, given.now)?
             else {
                 return Ok(None);
             };

@@ -14,6 +14,8 @@ pub struct DecisionContext {
     /// The approximate number of records that fit in one commit.
     pub changes_max: usize,
     pub pause: Option<crate::recovery::StorePause>,
+    /// When the latest recovery from a restore began, if it is finished.
+    pub recovered_at: Option<Time>,
     /// Whether retry delays get jitter.
     pub jitter: bool,
 }

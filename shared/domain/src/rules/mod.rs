@@ -67,11 +67,12 @@ pub use approvals::{StepReads, has_replaced_approved_output, is_guard};
 pub use children::tree::TreeCommand;
 pub use children::{ChildrenCommand, EndedChild, join_output};
 pub use decision::{Decision, DecisionContext};
+pub use effects::lost::LostEffects;
 pub use effects::undo::awaited_children;
 pub use effects::{EffectReporter, Intent, holds::holds_after_end, holds::in_flight_until};
 pub use family::Family;
 pub use leases::{LeaseAction, LeaseRequest};
-pub use recovery::{LostEffects, RecoveryCommand};
+pub use recovery::RecoveryCommand;
 pub use rewind::failed_steps::FailureFilter;
 pub use rewind::rewound_tasks::TasksSelection;
 pub use rewind::target::RewindTarget;
@@ -135,6 +136,8 @@ pub enum Command {
         request: Option<ClaimRequestId>,
         /// Required if the step has limits.
         permit: Option<Box<crate::flow::Permit>>,
+        /// Required after a recovery, if the claim is the intent of an effect.
+        lost: Option<Box<LostEffects>>,
     },
     /// Renew a claim.
     RenewClaim {
@@ -564,9 +567,10 @@ fn claim_step(
     command: &Command,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let Command::ClaimStep { step, attempt, worker, length, handlers, connected, request, permit } =
-        command
-    else {
+    let Command::ClaimStep { step, attempt, worker, length, .. } = command else {
+        unreachable!("the caller has matched the command");
+    };
+    let Command::ClaimStep { handlers, connected, request, permit, lost, .. } = command else {
         unreachable!("the caller has matched the command");
     };
     let params = ClaimParams {
@@ -578,6 +582,7 @@ fn claim_step(
         connected: connected.as_deref(),
         request: request.as_ref(),
         permit: permit.as_deref(),
+        lost: lost.as_deref(),
     };
     attempts::claim::claim(view, &params, given)
 }

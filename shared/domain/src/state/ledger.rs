@@ -62,6 +62,16 @@ impl LedgerId {
         Self::of(&key)
     }
 
+    /// Returns the record that lists the [rewound entries](RewoundEntry) with this name.
+    pub(crate) fn name_shard(&self) -> u32 {
+        self.shard(RewoundEntry::NAME_SHARDS)
+    }
+
+    /// Returns the record that lists the rewound entries with this request.
+    pub(crate) fn request_shard(&self) -> u32 {
+        RewoundEntry::NAME_SHARDS + self.shard(RewoundEntry::REQUEST_SHARDS)
+    }
+
     fn shard(&self, shards: u32) -> u32 {
         self.0.bytes().fold(0, |hash, byte| (hash * 37 + u32::from(byte)) % shards)
     }
@@ -149,6 +159,9 @@ pub struct Holder {
     pub name: String,
     pub generation: u32,
     pub role: Role,
+    /// Whether it has replaced the effect with the same request to another handler.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_renamed: bool,
     /// Counts the holders of the entry from 1. It is 0 for those that a migration has entered.
     pub number: u32,
     pub at: Time,
@@ -298,10 +311,10 @@ impl RewoundEntry {
     /// The number of records that list a task's rewound entries. One commit can write them all.
     pub(crate) const SHARDS: u32 = Self::NAME_SHARDS + Self::REQUEST_SHARDS;
 
-    /// Returns the records that list the entries with a name or a request.
-    pub(crate) fn shards(name: &LedgerId, request: Option<&LedgerId>) -> Vec<u32> {
-        let by_request = request.map(|it| Self::NAME_SHARDS + it.shard(Self::REQUEST_SHARDS));
-        std::iter::once(name.shard(Self::NAME_SHARDS)).chain(by_request).collect()
+    /// Returns the records that list it.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = u32> {
+        std::iter::once(self.name.name_shard())
+            .chain(self.request.iter().map(LedgerId::request_shard))
     }
 }
 

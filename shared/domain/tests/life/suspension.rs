@@ -129,6 +129,7 @@ impl State {
             evaluator,
             notifies: false,
             pause: None,
+            recovered_at: None,
             jitter: true,
         };
         let staged = loop {

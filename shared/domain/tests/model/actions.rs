@@ -313,6 +313,7 @@ impl ModelScenario {
 
     fn claim(&self, next: &mut ModelState, worker: usize, message: &ModelMessage) {
         let command = Command::ClaimStep {
+            lost: None,
             step: message.step.clone(),
             attempt: Some(message.attempt),
             worker: name(worker),

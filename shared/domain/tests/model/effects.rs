@@ -93,10 +93,10 @@ impl ModelScenario {
             deeds.extend(faults.then(|| send(false)));
         }
         match run.stage {
-            SendStage::Begun if class.needs_durable_store() => {
+            SendStage::Begun if class.needs_known_outcome() => {
                 deeds.push(ModelAction::Intend { worker })
             }
-            SendStage::Answered if class.needs_durable_store() && !is_held(state, worker, run) => {
+            SendStage::Answered if class.needs_known_outcome() && !is_held(state, worker, run) => {
                 deeds.push(ModelAction::Confirm { worker });
             }
             SendStage::Asking => deeds.push(ModelAction::CheckEffect { worker }),

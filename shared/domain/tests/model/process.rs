@@ -97,6 +97,7 @@ impl ModelScenario {
             evaluator,
             notifies,
             pause: None,
+            recovered_at: None,
             jitter: true,
         };
         for _ in 0..ROUNDS_MAX {

@@ -29,7 +29,7 @@ pub use self::leftovers::is_displaced;
 pub use self::results::ChildResult;
 use crate::commands::children::creation::{Creation, start_children};
 use crate::commands::children::detach::stop_or_detach_children;
-use crate::ports::{BATCH_MAX, IndexRange};
+use crate::ports::{BATCH_MAX, IndexRange, Timeline};
 use crate::{Engine, EngineError};
 
 /// The mutable state needed to advance a step's child tasks.
@@ -70,8 +70,10 @@ impl Engine {
         let Some(mut driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
         // The input may hold a long list, so it is read once for each round.
         let (mut planned, mut creation, mut moved) = (None, None, false);
+        let timeline = self.timeline().await?;
         loop {
-            let progress = self.advance_children(task, step, &mut planned, &mut creation).await?;
+            let progress =
+                self.advance_children(task, step, timeline, &mut planned, &mut creation).await?;
             moved |= progress != Progress::Stalled;
             // A child task may have ended during this pass, even if that has changed nothing.
             if progress != Progress::Partial && driver.try_finish() {
@@ -84,6 +86,7 @@ impl Engine {
         &self,
         task: &TaskId,
         step: &StepId,
+        timeline: Timeline,
         planned: &mut Option<(u32, Definition)>,
         creation: &mut Option<Creation>,
     ) -> Result<Progress, EngineError> {
@@ -105,7 +108,7 @@ impl Engine {
                 Progress::Stalled
             }
             (Phase::Main, JoinStatus::Waiting) => {
-                start_children(self, task, definition, &own, creation).await?
+                start_children(self, task, definition, &own, timeline, creation).await?
             }
             (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
                 if own.children.started < own.children.total =>
@@ -114,7 +117,7 @@ impl Engine {
                 // they can be stopped.
                 match self.command_children(task, step, ChildrenCommand::Cut).await? {
                     Progress::Stalled => {
-                        start_children(self, task, definition, &own, creation).await?
+                        start_children(self, task, definition, &own, timeline, creation).await?
                     }
                     progress => progress,
                 }

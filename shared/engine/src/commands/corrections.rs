@@ -20,7 +20,14 @@ pub(super) async fn authorize_correction(
     step: &StepId,
 ) -> Result<(), EngineError> {
     let (now, actor) = (engine.now().await?, caller.principal.clone());
-    let given = DecisionContext { now, actor, changes_max: 0, pause: None, jitter: true };
+    let given = DecisionContext {
+        now,
+        actor,
+        changes_max: 0,
+        pause: None,
+        recovered_at: None,
+        jitter: true,
+    };
     let mut pending: Vec<(TaskId, Option<StepId>)> = vec![(base.task.clone(), Some(step.clone()))];
     while let Some((task, step)) = pending.pop() {
         let check = |view: &View| {

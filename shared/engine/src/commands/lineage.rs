@@ -5,6 +5,7 @@
 mod collection;
 mod continuation;
 mod gaps;
+mod kept_generations;
 mod manual;
 mod members;
 mod retention;

@@ -7,6 +7,7 @@ use serde_json::Value;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::rewind_plan::RewindPlan;
+use standfast_domain::queries::rewind_plan::TasksChoice;
 use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
 use standfast_domain::state::record::{Key, Payload};
@@ -118,6 +119,9 @@ pub(crate) async fn execute_rewind(
                     engine
                         .check_turn_rewind(task, turn, request.to == RewindTarget::Failed)
                         .await?;
+                }
+                if plan.tasks.iter().any(|it| it.choice == TasksChoice::Keep) {
+                    engine.check_copy(task, CommandRejection::RewindRefused).await?;
                 }
                 let expiring = engine.check_rewound_tasks(task, &header, &plan).await?;
                 if request.digest.is_none() {

@@ -81,7 +81,7 @@ impl Engine {
         let detached = self.open_detached_tasks(task, &header).await?;
         for (mut plan, basis) in own {
             plan.add_children(task, &children);
-            plan.add_forks(&forks);
+            plan.forks = self.query(task, |view| plan.copies_with_receipts(view, &forks)).await?;
             plan.detached.clone_from(&detached);
             plan.omits_generations = omits_generations;
             let with_digest = |basis| StopPlanBasis { digest: plan.digest.clone(), ..basis };

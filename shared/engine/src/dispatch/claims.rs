@@ -8,6 +8,7 @@ mod log;
 mod once;
 mod once_keys;
 mod outcome;
+mod sending;
 mod undos;
 
 use std::collections::BTreeMap;
@@ -284,7 +285,22 @@ impl ClaimService {
             length: request.length,
             handlers: request.handlers.clone(),
             request: request.request.clone(),
+            lost: None,
         };
+        let again = self.engine.core.recovery.has_lost_work().then(|| command.clone());
+        match (self.execute_claim(request, command).await, again) {
+            (Err(EngineError::Refused(CommandRejection::LostEffectsRequired(_))), Some(again)) => {
+                self.claim_after_recovery(request, again).await
+            }
+            (result, _) => result,
+        }
+    }
+
+    async fn execute_claim(
+        &self,
+        request: &StepClaimRequest,
+        command: Command,
+    ) -> Result<View, EngineError> {
         let wants = claim_keys(&request.step);
         let done =
             self.engine.execute(&request.task, command, request.principal.clone(), wants).await?;

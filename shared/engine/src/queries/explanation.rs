@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::queries::repeats::{EarlierOutcome, earlier_outcome};
+use standfast_domain::queries::repeats::{EarlierOutcome, earlier_outcome, is_taken};
 use standfast_domain::queries::results::ResultStatus;
 use standfast_domain::queries::stop_plan::Settlement;
 use standfast_domain::recovery::LoggedEffect;
@@ -243,9 +243,11 @@ async fn earlier_outcomes(
         if let StepStatus::Held { hold } = &mut live.state.status
             && let Some(earlier) = hold.repeats.as_deref().filter(|_| outcomes.len() < BATCH_MAX)
         {
-            let read = |view: &View| earlier_outcome(view, earlier);
-            let outcome = engine.query(&summary.records.task, read).await?;
-            hold.refuses_keep |= outcome == EarlierOutcome::NotApplied;
+            let read = |view: &View| {
+                Ok((earlier_outcome(view, earlier)?, is_taken(view, &live.step, earlier)?))
+            };
+            let (outcome, is_taken) = engine.query(&summary.records.task, read).await?;
+            hold.refuses_keep |= is_taken || outcome == EarlierOutcome::NotApplied;
             outcomes.insert(live.step.clone(), outcome);
         }
     }

@@ -21,7 +21,7 @@ use super::segments::read_since;
 use super::{Recovery, RecoveryStage};
 use crate::blobs::BlobError;
 use crate::installation::tokens::TokenService;
-use crate::ports::{IndexRange, StoreError};
+use crate::ports::{IndexRange, StoreError, Timeline};
 use crate::{Engine, EngineError};
 
 /// `JOB|JSON` of a [`LoggedEffect`].
@@ -197,7 +197,14 @@ impl Engine {
     ) -> Result<(), EngineError> {
         // An earlier pass may not have had its outcome.
         let mut changes = Vec::from_iter(outcome.map(|_| IndexChange::remove(index_entry(effect))));
-        let is_known = self.query(&effect.id.task, |view| effect.id.is_known_to(view)).await?;
+        let is_known = match effect.is_idempotent {
+            // A lost task may have resent an effect that the rest of its job knows.
+            true => {
+                self.query(&effect.id.task, |view| effect.is_resent(view)).await?
+                    || self.query(&effect.job, |view| effect.is_resent(view)).await?
+            }
+            false => self.query(&effect.id.task, |view| effect.id.is_known_to(view)).await?,
+        };
         if !is_known && outcome != Some(None) {
             let receipt = outcome.flatten().or(effect.receipt.as_ref()).cloned();
             changes
@@ -333,30 +340,54 @@ impl Engine {
 
     /// Fails if an undo would report success, but miss an effect that the store has lost.
     pub(crate) async fn check_undo(&self, task: &TaskId) -> Result<(), EngineError> {
-        if self.store_pause().await == Some(StorePause::Reapplying) {
-            return Err(StoreError::Unavailable(StorePause::Reapplying.message().to_owned()).into());
-        }
-        let lost = self.lost_effects_around(task).await?;
-        let Some(LoggedEffect { id: IntentId { key, .. }, .. }) = lost.first() else {
-            return Ok(());
-        };
-        let why = format!(
-            "the store has lost {} of its effects, such as {key}; let the task reach them again, \
-             or undo them manually and run `standfast recovery dismiss KEY`. You can still cancel \
-             it with `--mode halt`",
-            lost.len()
-        );
+        let Some(why) = self.describe_unreached(task, |_| true).await? else { return Ok(()) };
+        let why = format!("{why}. You can still cancel it with `--mode halt`");
         Err(CommandRejection::UndoRefused(why).into())
     }
 
-    /// Adds what the decision about an intent of a step needs.
+    /// Fails if a new copy of a task's work would not know an effect that the task has sent.
+    pub(crate) async fn check_copy(
+        &self,
+        task: &TaskId,
+        refusal: fn(String) -> CommandRejection,
+    ) -> Result<(), EngineError> {
+        let fork = match self.core.recovery.may_have_lost_work(self.store()) {
+            true => self.query(task, View::job).await?.fork,
+            false => return Ok(()),
+        };
+        let why = self.describe_unreached(task, |it| it.fork == fork).await?;
+        why.map_or(Ok(()), |why| Err(refusal(why).into()))
+    }
+
+    async fn describe_unreached(
+        &self,
+        task: &TaskId,
+        matters: impl Fn(&LoggedEffect) -> bool,
+    ) -> Result<Option<String>, EngineError> {
+        if self.store_pause().await == Some(StorePause::Reapplying) {
+            return Err(StoreError::Unavailable(StorePause::Reapplying.message().to_owned()).into());
+        }
+        let mut lost = self.lost_effects_around(task).await?;
+        lost.retain(matters);
+        Ok(lost.first().map(|first| {
+            format!(
+                "the store has lost {} of its effects, such as {}; let the task reach them again, \
+                 or undo them manually and run `standfast recovery dismiss KEY`",
+                lost.len(),
+                first.id.key
+            )
+        }))
+    }
+
+    /// Reads what the decision about an effect of a step needs.
     #[boxed]
     pub(crate) async fn describe_lost(
         &self,
         task: &TaskId,
         step: &StepId,
-        mut effects: Vec<LoggedEffect>,
     ) -> Result<LostEffects, EngineError> {
+        let recovered_at = self.core.recovery.recovered_at();
+        let mut effects = self.lost_effects_around(task).await?;
         for own in effects.iter_mut().filter(|it| it.id.task == *task && it.id.step == *step) {
             own.receipt = self.read_receipt(own.receipt.as_ref()).await?;
         }
@@ -367,7 +398,28 @@ impl Engine {
         let open = tasks.into_iter().zip(headers).filter_map(|(task, header)| {
             matches!(header, Some(Record::Header(it)) if !it.state.is_final()).then_some(task)
         });
-        Ok(LostEffects { effects, open_tasks: open.collect() })
+        Ok(LostEffects { effects, open_tasks: open.collect(), recovered_at })
+    }
+
+    /// Removes the lost effects whose place a step's effect has taken since `timeline` was read.
+    #[boxed]
+    pub(crate) async fn forget_reached(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        name: &str,
+        timeline: Timeline,
+    ) -> Result<(), EngineError> {
+        let lost = self.lost_effects_around(task).await?;
+        let reached = |view: &View| {
+            let all = lost.iter().map(|it| Ok(it.is_reached_by(view, step, name)?.then_some(it)));
+            all.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()
+        };
+        for effect in self.query(task, reached).await? {
+            self.confirm(timeline).await?;
+            self.forget_lost(effect).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn forget_lost(&self, effect: &LoggedEffect) -> Result<(), EngineError> {

@@ -99,6 +99,10 @@ impl RecoveryState {
         self.status.borrow().clone()
     }
 
+    pub fn recovered_at(&self) -> Option<standfast_domain::time::Time> {
+        self.status.borrow().recovered_at
+    }
+
     pub fn has_lost_work(&self) -> bool {
         self.status.borrow().recovery.is_some()
     }
@@ -218,6 +222,7 @@ fn outcome(view: &View, change: &Change) -> Option<LogEntry> {
         _ => return None,
     };
     let effect = view.effects(step).ok()?.remove(name)?;
-    (effect.class.needs_durable_store() && effect.generation == *generation)
+    // An idempotent effect is resent under its key, so it needs no receipt.
+    ((effect.class.needs_known_outcome() || receipt.is_none()) && effect.generation == *generation)
         .then(|| LogEntry::Outcome(IntentId::of(view.task(), step, name, &effect), receipt))
 }

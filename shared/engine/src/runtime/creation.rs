@@ -88,6 +88,7 @@ async fn plan_records(
         actor: submission.submitted_by.clone(),
         changes_max: BATCH_MAX,
         pause: None,
+        recovered_at: None,
         jitter: true,
     };
     // Whether a child's ancestors are open is checked later, when it is created.

@@ -312,8 +312,10 @@ impl Lane {
         let evaluator = &BatchEvaluator::default();
         let notifies = self.core.notifies.load(Ordering::Relaxed);
         let pause = self.core.recovery.pause(batch.generation);
+        let recovered_at = self.core.recovery.recovered_at();
         let (changes_max, jitter) = (batch.changes_max, self.core.clock().has_jitter());
-        let context = BatchContext { now, changes_max, evaluator, notifies, pause, jitter };
+        let context =
+            BatchContext { now, changes_max, evaluator, notifies, pause, recovered_at, jitter };
         let decided = decide_batch(&mut batch.view, &commands, &batch.remaining, &context)?;
         let doubtful = decided.changed.iter().any(|acted| !acted);
         if doubtful && !batch.is_fresh {

@@ -117,7 +117,12 @@ async fn resolve(run: &Run, task: &str) -> Option<()> {
     let mut body = choose_answer(run, task, &hold);
     body["digest"] = hold["digest"].clone();
     let route = hold["step"].as_str().map_or(String::new(), |step| format!("/steps/{step}"));
-    run.client.request(ADMIN, &format!("{path}{route}/answers"), "", &body).await;
+    let path = format!("{path}{route}/answers");
+    let refusal = run.client.request(ADMIN, &path, "", &body).await.1;
+    if text(&refusal["detail"]).contains("has since taken effect") {
+        body["answer"] = json!("send_also");
+        run.client.request(ADMIN, &path, "", &body).await;
+    }
     Some(())
 }
 

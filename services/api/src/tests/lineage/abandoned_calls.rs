@@ -169,3 +169,18 @@ async fn a_repeat_takes_the_receipt_of_an_overtaken_child_task_that_has_complete
     assert!(parent.task.claims_nothing().await);
     assert_eq!(parent.task.get("steps/again").await["output"], "credited");
 }
+
+#[tokio::test]
+async fn a_loser_is_live_again_once_a_rewind_lets_the_code_read_its_result() {
+    let mut function = Function::begin().await;
+    function.call("first", json!({ "usd": 5 }), json!({}), json!({})).await;
+    function.seen -= 1;
+    function.mark("winner").await;
+    function.task.report(&function.claim, "sync", json!({ "abandon": ["first"] })).await;
+    assert_eq!(function.task.pay("first", 5).await["do"], "send");
+
+    function.task.rewind(json!({ "to": "winner" })).await;
+    let mut function = Function::claim(&function.task).await;
+    assert_eq!(function.task.status("first").await, "succeeded");
+    assert_eq!(function.pay("second", 5).await["do"], "send");
+}

@@ -99,7 +99,9 @@ async fn an_outstanding_cancellation_passes_to_a_fork_and_to_an_outer_rewind() {
     let mut second = second.restart().await;
     second.suspend().await;
     let fork = second.task.fork(json!({ "from": "0" })).await;
-    Function::claim(&fork).await.assert_starts_cancelled("notify").await;
+    let mut fork = Function::claim(&fork).await;
+    fork.assert_starts_cancelled("notify").await;
+    fork.finish().await;
     first.restart().await.assert_starts_cancelled("notify").await;
 }
 

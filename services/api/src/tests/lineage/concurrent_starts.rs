@@ -49,6 +49,7 @@ impl Function {
             claim.clone();
         let (permit, connected) = (None, None);
         self.commit_only(Command::ClaimStep {
+            lost: None,
             step,
             attempt,
             worker,

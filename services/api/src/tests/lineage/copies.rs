@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::Function;
+use super::failed_calls::idempotent;
 
 impl Function {
     async fn fork(&self, request: Value) -> Self {
@@ -163,4 +164,38 @@ async fn a_preview_lists_the_effects_that_the_fork_has_not_kept() {
     let expected = json!([{ "step": "paid", "name": "pay" },
         { "step": "unknown", "name": "main", "uncertain": true }]);
     assert_eq!(source.task.ok("own", "forks/plan", checkpoint).await["effects"], expected);
+}
+
+#[tokio::test]
+async fn a_generation_is_not_rewound_under_a_fork_that_keeps_its_payment() {
+    let mut first = Function::begin().await;
+    first.pay("month-1", 5).await;
+    let mut second = first.continue_as_new(json!({})).await;
+    second.mark("start").await;
+    let mut fork = second.fork(json!({})).await;
+    let to_start = || json!({ "to": "start" });
+    let refused = first.task.send("own", "POST", "rewind/plan", to_start()).await;
+    assert!(refused.json().to_string().contains(&fork.task.task), "{}", refused.json());
+    assert_eq!(refused.status, 409);
+
+    assert_eq!(fork.pay("month-2", 5).await["do"], "send");
+    fork.finish().await;
+    second.finish().await;
+    first.task.rewind(to_start()).await;
+    first.task.idle().await;
+    for (path, request) in [("rewind/plan", to_start()), ("forks", json!({}))] {
+        let refused = fork.task.send("own", "POST", path, request).await.json().to_string();
+        assert!(refused.contains("a rewind has since replaced"), "{refused}");
+    }
+}
+
+#[tokio::test]
+async fn a_fork_holds_a_changed_credit_that_its_source_is_still_sending() {
+    let mut source = Function::begin().await;
+    source.call("credit", json!({ "usd": 5 }), idempotent(), json!({})).await;
+    source.task.claim("credit").await;
+    let mut fork = source.fork(json!({ "from": "0" })).await;
+    fork.call("credit", json!({ "usd": 6 }), idempotent(), json!({})).await;
+    assert!(fork.task.claims_nothing().await);
+    assert_eq!(fork.task.status("credit").await, "effect_changed");
 }

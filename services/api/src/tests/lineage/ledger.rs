@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Function, call};
+use crate::tests::scenario::Scenario;
 
 #[tokio::test]
 async fn each_receipt_is_reused_once_under_any_id() {
@@ -427,4 +428,44 @@ async fn an_undone_payment_is_sent_again_once_the_others_are_taken() {
     let mut again = Function::claim(&first.task).await;
     assert_eq!(again.pay("pay-1", 5).await["do"], "kept");
     assert_eq!(again.pay("pay-2", 6).await["do"], "send");
+}
+
+#[tokio::test]
+async fn a_hold_shows_the_same_request_of_a_renamed_handler_before_a_different_one() {
+    let mut function = Function::begin().await;
+    function.pay("other", 6).await;
+    function.pay_with("old", 5, json!({ "uses": "other" })).await;
+    let mut function = function.restart().await;
+    function.assert_payment_is_held(5).await;
+    let why = function.task.get("explain").await["why"].to_string();
+    assert!(why.contains("step `old` sent the same request"), "{why}");
+}
+
+#[tokio::test]
+async fn a_step_that_returns_to_the_request_that_it_sent_is_not_held() {
+    let pay = json!({ "id": "pay", "uses": "echo" });
+    let task = Scenario::start(json!([pay])).await;
+    task.pay("pay", 5).await;
+    task.rewind(json!({ "to": "pay" })).await;
+    assert_eq!(task.pay("pay", 6).await["do"], "ended");
+    task.answer("own", "pay", "keep").await;
+    assert_eq!(task.pay("pay", 6).await["do"], "kept");
+    task.rewind(json!({ "to": "pay" })).await;
+    assert_eq!(task.pay("pay", 5).await["do"], "kept");
+}
+
+#[tokio::test]
+async fn only_one_of_two_held_calls_can_keep_an_effect() {
+    let mut function = Function::begin().await;
+    function.pay("old", 5).await;
+    let mut function = function.restart().await;
+    for (id, usd) in [("a", 6), ("b", 7)] {
+        assert_eq!(function.pay(id, usd).await["do"], "ended");
+        function.seen -= 1;
+    }
+    function.task.answer("own", "a", "keep").await;
+    let refused = function.task.try_answer("own", "b", json!({ "answer": "keep" })).await.json();
+    assert!(refused.to_string().contains("/a` has since taken effect"), "{refused}");
+    let answers = function.task.get("explain").await["why"]["holds"][0]["answers"].to_string();
+    assert!(answers.contains(r#""send_also""#) && !answers.contains(r#""keep""#), "{answers}");
 }

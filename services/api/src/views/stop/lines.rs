@@ -47,7 +47,7 @@ pub(super) fn outlook(plan: &domain::StopPlan) -> Option<String> {
 fn forks_warning(plan: &domain::StopPlan) -> Option<String> {
     let forks: Vec<&str> = plan.forks.iter().map(|fork| fork.as_str()).collect();
     (!forks.is_empty())
-        .then(|| format!("forks keep the receipts of undone side effects: {}", names(&forks)))
+        .then(|| format!("other tasks keep the receipts of undone side effects: {}", names(&forks)))
 }
 
 fn undo(plan: &domain::StopPlan) -> Option<String> {

@@ -184,7 +184,9 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     }
     if !plan.forks.is_empty() {
         let forks = named(&plan.forks);
-        lines.push(format!("warning     forks keep the receipts of undone side effects: {forks}"));
+        lines.push(format!(
+            "warning     other tasks keep the receipts of undone side effects: {forks}"
+        ));
     }
     let rerun = plan.steps.iter().filter(|step| !plan.resumed.contains(step));
     let rerun: Vec<String> = rerun.cloned().collect();

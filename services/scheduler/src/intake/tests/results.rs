@@ -48,6 +48,7 @@ impl IntakeFixture {
         let (worker, length) = (WorkerId::new("w").unwrap(), Span::from_secs(60));
         let at = Attempt { step: step(), attempt, epoch: 1, worker: worker.clone() };
         let claim = Command::ClaimStep {
+            lost: None,
             step: step(),
             attempt: None,
             worker,

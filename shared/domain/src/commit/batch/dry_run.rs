@@ -25,6 +25,7 @@ pub(super) fn apply(
         evaluator,
         notifies: false,
         pause: None,
+        recovered_at: None,
         jitter: true,
     };
     apply_command(view, command, &Principal::system(), &context, &mut Vec::new())

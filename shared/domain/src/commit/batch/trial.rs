@@ -169,6 +169,7 @@ impl<'a> ScratchAttempt<'a> {
             actor: Principal::system(),
             changes_max: 0,
             pause: None,
+            recovered_at: None,
             jitter: true,
         };
         let changes = decide(&self.view, command, &given)?.changes;

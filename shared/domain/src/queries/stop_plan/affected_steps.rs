@@ -539,7 +539,7 @@ fn number_undos(items: &mut [PlanItem]) {
 
 /// Returns the planned action for an uncertain effect.
 fn uncertain(class: EffectClass) -> PlannedAction {
-    match class.needs_durable_store() {
+    match class.needs_known_outcome() {
         true => PlannedAction::NeedsAnswer,
         false => PlannedAction::StaysUncertain,
     }

@@ -319,7 +319,7 @@ impl StepRecords<'_> {
             }
             EffectStatus::NotApplied { .. } if !effect.after_stop => self.claim_outcome(),
             EffectStatus::NotApplied { at, how } => (ItemOutcome::NotApplied(*how), Some(*at)),
-            EffectStatus::Uncertain { since } if effect.class.needs_durable_store() => {
+            EffectStatus::Uncertain { since } if effect.class.needs_known_outcome() => {
                 (ItemOutcome::NeedsAnswer, Some(*since))
             }
             EffectStatus::Uncertain { since } => (ItemOutcome::StaysUncertain, Some(*since)),

@@ -8,6 +8,7 @@ use crate::plan::definition::HandlerSet;
 use crate::rules::admission;
 use crate::rules::admission::Stage;
 use crate::rules::decision::{Decision, DecisionContext, step_keys};
+use crate::rules::effects::lost::LostEffects;
 use crate::rules::flow;
 use crate::rules::functions::connected::ConnectedBuilds;
 use crate::state::event::Change;
@@ -24,6 +25,7 @@ pub(crate) struct ClaimParams<'a> {
     pub connected: Option<&'a ConnectedBuilds>,
     pub request: Option<&'a ClaimRequestId>,
     pub permit: Option<&'a crate::flow::Permit>,
+    pub lost: Option<&'a LostEffects>,
 }
 
 impl ClaimParams<'_> {
@@ -65,8 +67,8 @@ pub(crate) fn claim(
     } else {
         flow::is_expired(view, given)?.then_some("belongs to a task that has expired")
     };
-    let ClaimParams { permit, handlers, connected, .. } = *request;
-    let stage = Stage::Claim { ineligible, permit, handlers, connected };
+    let ClaimParams { permit, handlers, connected, lost, .. } = *request;
+    let stage = Stage::Claim { ineligible, permit, handlers, connected, lost };
     let admission::Admitted { permit, matched } =
         match admission::admit(view, definition, &state, stage, given)? {
             Ok(admitted) => admitted,

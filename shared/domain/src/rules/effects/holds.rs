@@ -31,8 +31,8 @@ pub(super) fn of_own(
     now: Time,
 ) -> Result<Option<Hold>, DecideError> {
     // An idempotent step sends whenever it runs, also a request for which a receipt was kept.
-    let is_covered = own.request_sha256 == new.request_sha256
-        && !(sends_when_run(new, false) && own.sent_sha256() != new.request_sha256)
+    let is_kept = own.request_sha256 == new.request_sha256 && !sends_when_run(new, false);
+    let is_covered = (own.sent_sha256() == new.request_sha256 || is_kept)
         && !(is_stale && new.is_opaque())
         && !own.is_manual;
     match is_covered {

@@ -14,6 +14,7 @@
 pub(crate) mod assessment;
 pub(crate) mod holds;
 pub(crate) mod ledger;
+pub(crate) mod lost;
 pub(crate) mod manual;
 pub(crate) mod repeats;
 pub(crate) mod requests;

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::holds;
 use super::ledger::{self, Judgement, NewEffect, Verdict};
+use super::lost::{self, LostEffects};
 use super::requests;
 use crate::canonical::digest_of as digest;
 use crate::error::{CommandRejection, DecideError};
@@ -15,7 +16,7 @@ use crate::state::event::{
     Change, IntentRecord, KeyReused, LineageChange, Remainder, RepeatDecided,
 };
 use crate::state::hold::{Answer, Hold};
-use crate::state::ledger::{Entry, EntryStatus};
+use crate::state::ledger::{Entry, EntryStatus, Holder};
 use crate::state::record::{
     Definition, Effect, Key, MAIN_EFFECT, Payload, Record, SentRequest, StepState,
 };
@@ -40,12 +41,13 @@ pub(crate) fn before_claim(
     step: &Definition,
     state: &StepState,
     input: &Value,
+    lost: Option<&LostEffects>,
     now: Time,
 ) -> Result<Next, DecideError> {
     let (id, class) = (&step.plan.id, step.plan.effect_class());
     let own = if state.effects > 0 { view.effects(id)?.remove(MAIN_EFFECT) } else { None };
     let has_own = own.as_ref().is_some_and(|own| own.is_open() || own.is_confirmed());
-    let is_intent = class == EffectClass::Idempotent && !step.plan.function;
+    let is_intent = step.is_claim_intent();
     if class == EffectClass::None || !(has_own || is_intent) {
         return Ok(Next::Run(Decision::unchanged()));
     }
@@ -54,31 +56,49 @@ pub(crate) fn before_claim(
         NewEffect { step, state, name: MAIN_EFFECT, class, input, request: None, request_sha256 };
     let Judgement { verdict, notes } = ledger::judge(view, new)?;
     let held = |hold| Next::Instead(Change::StepHeld { step: id.clone(), hold }.into());
-    // The handler of a call would send an idempotent request in spite of a receipt.
-    let with_receipt = |mut decision: Decision, receipt: Option<&Payload>| match receipt
-        .filter(|_| is_intent && step.call.is_some() && !step.plan.workspace)
-    {
-        Some(receipt) => {
-            decision.append(transitions::succeeded(step, state, receipt.clone()));
-            Next::Instead(decision)
+    // The handler would send its request in spite of a receipt. That is harmless only under a key
+    // that the provider deduplicates, and needed only if a step has more than its output.
+    let with_receipt = |mut decision: Decision, receipt: Option<&Payload>, sent_as| {
+        let must_run = step.call.is_none() || step.plan.workspace;
+        match receipt.filter(|_| is_intent && !(must_run && sent_as == EffectClass::Idempotent)) {
+            Some(receipt) => {
+                decision.append(transitions::succeeded(step, state, receipt.clone()));
+                Next::Instead(decision)
+            }
+            None => Next::Run(decision),
         }
-        None => Next::Run(decision),
     };
     let mut next = match (verdict, own) {
         (Verdict::Own { is_stale }, Some(own)) => {
             match holds::of_own(view, new, &own, is_stale, now)? {
                 Some(hold) => held(hold),
-                None if is_stale && own.is_confirmed() => {
-                    with_receipt(reuse_own(new).into(), own_receipt(view, id, MAIN_EFFECT, &own)?)
+                None if own.is_confirmed() && (is_stale || own.class != class) => {
+                    let reused = Vec::from_iter(is_stale.then(|| reuse_own(new)));
+                    with_receipt(
+                        reused.into(),
+                        own_receipt(view, id, MAIN_EFFECT, &own)?,
+                        own.class,
+                    )
                 }
                 None => Next::Run(Decision::unchanged()),
             }
         }
-        (Verdict::Own { .. } | Verdict::Send, _) => Next::Run(set_aside(view, new)?.changes.into()),
-        (Verdict::Retry(entry), _) => Next::Run(take_key(view, new, entry)?.into()),
-        (Verdict::Take(entry), _) => {
-            with_receipt(take_receipt(view, new, entry)?, ledger::receipt(view, entry)?)
+        (Verdict::Own { .. } | Verdict::Send, _) => {
+            let SetAside { mut changes, generation } = set_aside(view, new)?;
+            if let Some(lost) = lost {
+                changes.extend(lost::before_claim(view, new, generation, lost, now)?);
+            }
+            match changes.last() {
+                Some(Change::StepHeld { .. }) => Next::Instead(changes.into()),
+                _ => Next::Run(changes.into()),
+            }
         }
+        (Verdict::Retry(entry), _) => Next::Run(take_key(view, new, entry)?.into()),
+        (Verdict::Take(entry), _) => with_receipt(
+            take_receipt(view, new, entry)?,
+            ledger::receipt(view, entry)?,
+            entry.class,
+        ),
         (Verdict::Wait(entry), _) => held(holds::waiting(view, entry, now, now)),
         (Verdict::Hold(entry), _) => held(holds::of_repeat(view, new, entry, now)?),
     };
@@ -96,7 +116,7 @@ pub(crate) fn hold_before_run(
     now: Time,
 ) -> Result<Option<Hold>, DecideError> {
     let (Next::Run(decision) | Next::Instead(decision)) =
-        before_claim(view, step, state, input, now)?;
+        before_claim(view, step, state, input, None, now)?;
     Ok(decision.changes.into_iter().find_map(|change| match change {
         Change::StepHeld { hold, .. } => Some(hold),
         _ => None,
@@ -306,6 +326,18 @@ fn kept_for(new: NewEffect<'_>, own: &Effect, shown: Option<String>) -> Change {
     }
 }
 
+/// Several steps can be held for one effect, but it stands for only one of them.
+fn describe_taker(
+    view: &View,
+    new: NewEffect<'_>,
+    entry: &Entry,
+) -> Result<Option<String>, DecideError> {
+    Ok(ledger::taker(view, new.step, new.state, entry)?.map(|Holder { task, step, .. }| {
+        let key = &entry.key;
+        format!("step `{task}/{step}` has since taken effect `{key}`; answer `send_also` or `stop`")
+    }))
+}
+
 /// Applies `keep` or `send_also`.
 pub(crate) fn answer(
     view: &View,
@@ -359,6 +391,7 @@ pub(crate) fn answer(
         return Ok(Answered::SendsAlso(Decision::unchanged(), None));
     };
     match entry.filter(|_| is_keep) {
+        Some(entry) if let Some(why) = describe_taker(view, new, entry)? => return refuse(why),
         Some(entry) if new.can_resend(view, entry) => {
             return Ok(Answered::Kept(take_key(view, new, entry)?.into()));
         }

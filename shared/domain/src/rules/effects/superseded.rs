@@ -20,18 +20,23 @@ pub(crate) fn list<'s>(
 ) -> Result<Option<Change>, DecideError> {
     let mut steps = BTreeSet::new();
     for step in rerun {
-        if view.step(step)?.effects > 0 {
+        if view.step(step)?.effects > 0 || is_sending(view, step)? {
             steps.insert(step.clone());
         }
     }
     for step in added {
-        if view.has_work_to_supersede(step)? {
+        if view.has_work_to_supersede(step)? || is_sending(view, step)? {
             steps.insert(step.clone());
         }
     }
     let work =
         EffectsSuperseded { steps: steps.into_iter().collect(), ..EffectsSuperseded::default() };
     Ok((!work.steps.is_empty()).then_some(Change::EffectsSuperseded(work)))
+}
+
+/// Returns true while a step runs under a claim that is its intent.
+fn is_sending(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    Ok(view.may_have_sent(step)? && view.claim(step)?.is_some())
 }
 
 /// Like [`list`], for a redo, which does not withdraw the steps that were added. The calls of a

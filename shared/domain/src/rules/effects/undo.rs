@@ -228,7 +228,7 @@ pub(crate) fn undone_elsewhere<'s>(
     Ok(reused.into_iter().filter(|(id, _)| undone.contains(id)).map(|(_, it)| it).collect())
 }
 
-/// Returns the forks that inherited an effect which a rewind undoes. They keep its receipt.
+/// Returns the other copies that have the receipt of an effect which a rewind undoes. They keep it.
 pub(crate) fn forks_with_receipts(
     view: &View,
     effects: &[RewoundEffect],
@@ -237,8 +237,16 @@ pub(crate) fn forks_with_receipts(
     if undone.is_empty() {
         return Ok(Vec::new());
     }
-    let Some(oldest) = confirmations_of(view, &undone)?.pop() else { return Ok(Vec::new()) };
-    Ok(Fork::inheriting(view.forks()?, view.confirmation(oldest)?.at))
+    let numbers = confirmations_of(view, &undone)?;
+    let confirmations = numbers.into_iter().map(|number| view.confirmation(number));
+    let confirmations = confirmations.collect::<Result<Vec<_>, _>>()?;
+    let Some(oldest) = confirmations.last() else { return Ok(Vec::new()) };
+    let mut copies =
+        view.copies_with_receipts(confirmations.iter().map(|it| it.key(view.task())))?;
+    let mut forks = Fork::inheriting(view.forks()?, oldest.at);
+    copies.retain(|it| !forks.contains(it));
+    forks.extend(copies);
+    Ok(forks)
 }
 
 /// For each step and effect name, the progress of its latest generation that is not undone yet.

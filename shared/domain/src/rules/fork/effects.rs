@@ -35,7 +35,8 @@ impl Inheritance {
             let step = &definition.plan.id;
             let state = task.step(step)?;
             let starts_tasks = definition.plan.uses.children().is_some();
-            if !task.has_work_to_supersede(step)? {
+            let may_have_sent = task.may_have_sent(step)?;
+            if !may_have_sent && !task.has_work_to_supersede(step)? {
                 continue;
             }
             // The child tasks of a step find their predecessors through this link.
@@ -44,7 +45,7 @@ impl Inheritance {
             } else if starts_tasks && let Some(inherited) = task.inherited(step)? {
                 self.step(step, &inherited.task);
             }
-            if (definition.added_by.is_some() || state.effects > 0) && !state.is_withdrawn() {
+            if (definition.added_by.is_some() || may_have_sent) && !state.is_withdrawn() {
                 steps.push(step.clone());
             }
         }

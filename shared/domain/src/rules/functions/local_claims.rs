@@ -21,6 +21,7 @@ impl FunctionRequest {
             && matches!(view.step(step)?.status, StepStatus::Ready { .. })
             && (self.ceiling.is_unlimited() || self.ceiling.tool_violation(&call.plan).is_none());
         Ok(is_local.then(|| Command::ClaimStep {
+            lost: None,
             step: step.clone(),
             attempt: None,
             worker: self.at.worker.clone(),
@@ -40,8 +41,11 @@ impl FunctionRequest {
 
     /// Returns true if a call would be claimed for the function's worker, once it has a permit.
     pub fn awaits_permit(&self, view: &View, step: &StepId) -> bool {
-        self.start.contains(step)
-            && flow::needs_permit(view, step)
-            && self.claim(view, step).is_ok_and(|claim| claim.is_some())
+        flow::needs_permit(view, step) && self.may_claim(view, step)
+    }
+
+    /// Returns true if a call is ready to be claimed for the function's worker.
+    pub fn may_claim(&self, view: &View, step: &StepId) -> bool {
+        self.start.contains(step) && self.claim(view, step).is_ok_and(|claim| claim.is_some())
     }
 }

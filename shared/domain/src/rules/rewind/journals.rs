@@ -66,9 +66,19 @@ pub(super) fn cut(
         let remains = |call: &&StepId| !cuts.affected.contains(*call);
         let kept = later.iter().copied().filter(remains).cloned().collect();
         let open = view.function(function)?.open.iter().filter(remains).cloned().collect();
+        let remaining = Vec::from_iter(independent.iter().copied().filter(remains));
+        view.require_steps(remaining.iter().copied())?;
+        let is_abandoned = |call: &&StepId| view.step(call).is_ok_and(|it| it.is_abandoned());
+        let awaited = remaining.into_iter().filter(is_abandoned).cloned().collect();
         cuts.resumed.extend((!restarts).then(|| function.clone()));
         cuts.starts.extend(later.first().copied().cloned());
-        cuts.changes.push(JournalChange::Cut { step: function.clone(), length, kept, open });
+        cuts.changes.push(JournalChange::Cut {
+            step: function.clone(),
+            length,
+            kept,
+            open,
+            awaited,
+        });
     }
     Ok(cuts)
 }

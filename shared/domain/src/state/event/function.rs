@@ -42,6 +42,9 @@ pub enum JournalChange {
         kept: Vec<StepId>,
         /// The calls that remain open.
         open: Vec<StepId>,
+        /// The remaining calls that were abandoned. The code may now wait for them after all.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        awaited: Vec<StepId>,
     },
     /// The code did not repeat a recorded call.
     Mismatch {

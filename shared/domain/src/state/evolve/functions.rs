@@ -186,7 +186,8 @@ pub(super) fn journal_changed(
     change: &JournalChange,
 ) -> Result<(), DecideError> {
     match change {
-        JournalChange::Cut { step, length, kept, open } => {
+        JournalChange::Cut { step, length, kept, open, awaited } => {
+            awaited.iter().try_for_each(|it| view.edit_step(it, |it| it.cancellation = None))?;
             let tail = view.journal(step, length - length % JOURNAL_CHUNK..*length)?;
             let tail = tail.into_iter().cloned().collect();
             edit(view, step, |function| {

@@ -12,7 +12,7 @@ use crate::state::ledger::{
     RewoundEntry, Role, Stamp,
 };
 use crate::state::record::{
-    Claim, Effect, EffectClass, EffectStatus, Key, MAIN_EFFECT, Record, TaskOutcome, effect_key,
+    Claim, Effect, EffectClass, EffectStatus, Key, MAIN_EFFECT, Record, TaskOutcome,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -93,6 +93,7 @@ fn holder(
         name: name.to_owned(),
         generation,
         role: Role::Sent,
+        is_renamed: false,
         number: 1,
         at,
         fork: view.job()?.fork,
@@ -134,7 +135,7 @@ pub(super) fn confirmed(
     name: &str,
     at: Time,
 ) -> Result<(), DecideError> {
-    let entry = view.entry_of_key(&key_of(view, step, name)?)?;
+    let entry = view.entry_of_key(&view.effect_key(step, name)?)?;
     let round = entry.and_then(|entry| entry.holder(view.task(), step)).map(|it| it.round);
     held_in_round(view, step, name, Role::Sent, round, at)
 }
@@ -142,7 +143,7 @@ pub(super) fn confirmed(
 /// Enters a declared idempotent effect, whose claim is its intent.
 pub(super) fn claimed(view: &mut View, step: &StepId, claim: &Claim) -> Result<(), DecideError> {
     let definition = view.definition(step)?;
-    if definition.plan.effect_class() != EffectClass::Idempotent || definition.plan.function {
+    if !definition.is_claim_intent() {
         return Ok(());
     }
     let at = claim.started_at;
@@ -158,7 +159,7 @@ pub(super) fn claimed(view: &mut View, step: &StepId, claim: &Claim) -> Result<(
         request: definition.request_id(view.task(), MAIN_EFFECT, input, &request_sha256),
         holder: holder(view, step, MAIN_EFFECT, own.map_or(1, |it| it.generation), at)?,
         entry: Entry {
-            key: key_of(view, step, MAIN_EFFECT)?,
+            key: view.effect_key(step, MAIN_EFFECT)?,
             class: EffectClass::Idempotent,
             status: EntryStatus::Open,
             request_sha256,
@@ -173,13 +174,6 @@ pub(super) fn claimed(view: &mut View, step: &StepId, claim: &Claim) -> Result<(
         },
     };
     enter(view, &view.job()?, used)
-}
-
-fn key_of(view: &View, step: &StepId, name: &str) -> Result<String, DecideError> {
-    Ok(match view.effects(step)?.get(name) {
-        Some(effect) => effect.key(view.task(), step, name),
-        None => effect_key(view.task(), step, name, 1),
-    })
 }
 
 /// Adds a holder to an entry, and creates the entry if there is none.
@@ -280,16 +274,17 @@ pub(super) fn sent_also(
     let request = definition.request_id(view.task(), name, input, request_sha256);
     let holder = holder(view, step, name, 0, at)?;
     edit(view, key, |entry| {
-        let is_identical = entry.request_sha256 == request_sha256 && entry.has_request(&request);
-        let role = if is_identical { Role::Took } else { Role::Replaced };
-        add_holder(entry, Holder { role, ..holder });
+        let is_same = entry.request_sha256 == request_sha256;
+        let role = if is_same && entry.has_request(&request) { Role::Took } else { Role::Replaced };
+        let is_renamed = is_same && role == Role::Replaced;
+        add_holder(entry, Holder { role, is_renamed, ..holder });
     })
 }
 
 /// Records that a step's current effect did not happen.
 pub(super) fn not_sent(view: &mut View, step: &StepId, name: &str) -> Result<(), DecideError> {
     let task = view.task().clone();
-    edit(view, &key_of(view, step, name)?, |entry| {
+    edit(view, &view.effect_key(step, name)?, |entry| {
         if entry.status == EntryStatus::Open && entry.sender().is_some_and(|it| it.is(&task, step))
         {
             entry.status = EntryStatus::NotSent;
@@ -333,7 +328,7 @@ pub(crate) fn rewound(view: &mut View, entries: &[RewoundEntry]) -> Result<(), D
     let scope = view.rewound_scope()?.clone();
     let mut shards: BTreeMap<Key, BTreeMap<&LedgerId, &RewoundEntry>> = BTreeMap::new();
     for entry in entries {
-        for shard in RewoundEntry::shards(&entry.name, entry.request.as_ref()) {
+        for shard in entry.shards() {
             let key = view.key_of(&scope, Key::Rewound(shard));
             shards.entry(key).or_default().insert(&entry.entry, entry);
         }

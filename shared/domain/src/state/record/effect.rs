@@ -169,7 +169,7 @@ impl Effect {
 
     /// True if its outcome is unknown and its class requires one, so the task cannot complete.
     pub fn is_unresolved(&self) -> bool {
-        self.is_open() && self.class.needs_durable_store()
+        self.is_open() && self.class.needs_known_outcome()
     }
 
     /// True if a request may have been sent under its key, regardless of what a check or an

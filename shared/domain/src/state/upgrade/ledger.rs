@@ -244,6 +244,7 @@ impl StoredEffects {
     /// Describes a task's knowledge of an effect that none of its current steps accounts for.
     fn holder(&self, view: &View, step: &StepId, name: &str) -> Holder {
         Holder {
+            is_renamed: false,
             task: view.task().clone(),
             step: step.clone(),
             round: 0,

@@ -13,7 +13,7 @@ use crate::state::ledger::{
     RewoundEntry, Stamp,
 };
 use crate::state::record::{Definition, Effect, Key, Meta, Record, StepGroup, StepState};
-use crate::state::record::{MAIN_EFFECT, is_declared};
+use crate::state::record::{EffectClass, MAIN_EFFECT, StepStatus, effect_key, is_declared};
 use crate::time::Time;
 
 impl Job {
@@ -23,6 +23,11 @@ impl Job {
 }
 
 impl Definition {
+    /// Returns true if the step's declared effect is idempotent, so that its claim is the intent.
+    pub fn is_claim_intent(&self) -> bool {
+        self.plan.effect_class() == EffectClass::Idempotent && !self.plan.function
+    }
+
     /// Returns true for the declared effect of a closure. It has no stored request, so equal
     /// digests prove nothing, and an operator decides wherever they would.
     pub(crate) fn is_opaque(&self, name: &str) -> bool {
@@ -147,9 +152,28 @@ impl View {
         })
     }
 
+    /// Returns the idempotency key of a step's current effect, which it may not have recorded yet.
+    pub(crate) fn effect_key(&self, step: &StepId, name: &str) -> Result<String, DecideError> {
+        Ok(match self.effects(step)?.get(name) {
+            Some(effect) => effect.key(self.task(), step, name),
+            None => effect_key(self.task(), step, name, 1),
+        })
+    }
+
     /// Returns the entry of the effect with an idempotency key.
     pub(crate) fn entry_of_key(&self, key: &str) -> Result<Option<&Entry>, DecideError> {
         self.entry(&self.job()?, &LedgerId::of_key(key))
+    }
+
+    /// Returns the other copies of the job that have taken the receipt of one of some effects.
+    pub(crate) fn copies_with_receipts(
+        &self,
+        keys: impl Iterator<Item = String>,
+    ) -> Result<BTreeSet<TaskId>, DecideError> {
+        let (job, ids) = (self.job()?, Vec::from_iter(keys.map(|key| LedgerId::of_key(&key))));
+        let holders = self.entries(&job, ids.iter())?.into_iter().flat_map(|it| &it.holders);
+        let others = holders.filter(|it| it.fork != job.fork && it.receipt.is_some());
+        Ok(others.filter_map(|it| it.fork.clone().or_else(|| job.original.clone())).collect())
     }
 
     /// Returns those of some entries that exist.
@@ -213,7 +237,7 @@ impl View {
         name: &str,
         effect: &Effect,
     ) -> Result<bool, DecideError> {
-        if !effect.is_open() || effect.class.needs_durable_store() {
+        if !effect.is_open() || effect.class.needs_known_outcome() {
             return Ok(false);
         }
         let entry = self.entry_of_key(&effect.key(self.task(), step, name))?;
@@ -270,18 +294,27 @@ impl View {
         Ok(untaken)
     }
 
+    /// Returns true if a step has recorded an effect, or may be sending one under its claim.
+    pub(crate) fn may_have_sent(&self, step: &StepId) -> Result<bool, DecideError> {
+        let state = self.step(step)?;
+        let is_ready = matches!(state.status, StepStatus::Ready { .. });
+        Ok(state.effects > 0 || (is_ready && self.definition(step)?.is_claim_intent()))
+    }
+
     /// Describes the effects of some steps for a run that replaces them.
     pub(crate) fn rewound_entries<'s>(
         &self,
         steps: impl Iterator<Item = &'s StepId> + Clone,
     ) -> Result<Vec<RewoundEntry>, DecideError> {
         self.require_steps(steps.clone())?;
-        let steps = steps.filter(|step| self.step(step).is_ok_and(|state| state.effects > 0));
+        let steps = steps.filter(|step| self.may_have_sent(step).is_ok_and(|it| it));
         self.require(steps.clone().cloned().map(Key::Effects))?;
         let mut own = Vec::new();
         for step in steps {
-            for (name, effect) in self.effects(step)? {
-                own.push((LedgerId::of_key(&effect.key(self.task(), step, &name)), step, name));
+            let mut names = BTreeSet::from_iter(self.effects(step)?.into_keys());
+            names.extend(self.definition(step)?.is_claim_intent().then(|| MAIN_EFFECT.to_owned()));
+            for name in names {
+                own.push((LedgerId::of_key(&self.effect_key(step, &name)?), step, name));
             }
         }
         if own.is_empty() {

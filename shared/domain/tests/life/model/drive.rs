@@ -379,6 +379,7 @@ pub fn speaker(at: &Attempt, name: &str) -> EffectReporter {
 
 pub fn claim_command(step: &str, worker: &str) -> Command {
     Command::ClaimStep {
+        lost: None,
         step: id(step),
         attempt: None,
         worker: WorkerId::new(worker).expect("a name"),

@@ -202,6 +202,7 @@ impl DomainHarness {
             evaluator,
             notifies,
             pause: None,
+            recovered_at: None,
             jitter: true,
         };
         for _ in 0..2_000 {

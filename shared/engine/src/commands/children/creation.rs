@@ -18,7 +18,7 @@ use crate::commands::children::predecessors::{
     earlier_tasks, inherit, predecessors, stop_detached,
 };
 use crate::commands::submission::flow::evaluate_keys;
-use crate::ports::StoreError;
+use crate::ports::{StoreError, Timeline};
 use crate::runtime::observation::trace::SpanKey;
 use crate::{Engine, EngineError};
 
@@ -43,6 +43,7 @@ pub(super) async fn start_children(
     task: &TaskId,
     definition: &Definition,
     own: &ChildrenStep,
+    timeline: Timeline,
     cached: &mut Option<Creation>,
 ) -> Result<Progress, EngineError> {
     let step = &definition.plan.id;
@@ -51,6 +52,8 @@ pub(super) async fn start_children(
     }
     let Some(creation) = cached.as_ref() else { return Ok(Progress::Stalled) };
     let Creation { family, input, earlier, deletions, cancelled } = creation;
+    // A failover must not lose the step and keep its tasks, which could then not report to it.
+    engine.confirm(timeline).await?;
     let from = own.children.started;
     let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
     let places = engine.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
@@ -100,19 +103,29 @@ pub(super) async fn start_children(
     });
     let input_bytes: usize = input.input.values().map(json_bytes).sum();
     let at_once = COPIED_INPUT_BYTES_MAX.div_ceil(input_bytes.max(1));
-    for created in buffered(creations, at_once).await {
-        match created {
-            Ok(true) => {}
-            Ok(false) | Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => {
-                return Ok(Progress::Stalled);
-            }
-            Err(error) => return Err(error),
-        }
+    if !all_exist(buffered(creations, at_once).await)? {
+        return Ok(Progress::Stalled);
     }
     if repeat_transfer(engine, task, &family.owner).await? {
         *cached = None;
     }
+    // A failover must not lose the tasks and keep the record of their start.
+    engine.confirm(timeline).await?;
     engine.command_children(task, step, command).await
+}
+
+/// Returns false if an ID was not free yet, or an ancestor has forbidden a creation.
+fn all_exist(creations: Vec<Result<bool, EngineError>>) -> Result<bool, EngineError> {
+    for created in creations {
+        match created {
+            Ok(true) => {}
+            Ok(false) | Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => {
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
 }
 
 /// Repeats a concurrent ownership transfer, which may have missed the tasks created for `owner`.

@@ -132,6 +132,10 @@ pub async fn prepare_fork(
         return Err(RequestError::Forbidden(Permission::Reveal, of.task.clone(), why.to_owned()));
     }
     check_source(engine, of, plan.is_some()).await?;
+    if let Some(why) = engine.find_replaced_source(&of.task).await? {
+        return Err(CommandRejection::ForkRefused(why).into());
+    }
+    engine.check_copy(&of.task, CommandRejection::ForkRefused).await?;
     if of.header.lineage().is_collecting {
         // A fork right after a rewind is refused only if replaced tasks are still open.
         engine.collect_ended(&of.task).await?;

@@ -154,7 +154,8 @@ impl Engine {
         part: &mut Collection,
     ) -> Result<(), EngineError> {
         for (member, header) in &members.tasks {
-            if header.effects > 0 || header.has_superseded {
+            // The claim of an idempotent step is not among the effects that the header counts.
+            if header.effects > 0 || header.has_superseded || !header.state.is_final() {
                 for entry in self.query(member, |view| rewound_effects(view, replaced)).await? {
                     part.rewound.push(entry);
                     self.flush(task, part, COLLECTED_MAX).await?;

@@ -22,6 +22,7 @@ impl Engine {
     /// Creates the successor of a sealed task, unless it exists.
     #[boxed]
     pub(crate) async fn start_successor(&self, task: &TaskId) -> Result<(), EngineError> {
+        let timeline = self.timeline().await?;
         let Some(header) = self.read_header(task).await? else { return Ok(()) };
         if header.continued().is_none_or(|it| it.stage != ContinuationStage::Sealed) {
             return Ok(());
@@ -35,7 +36,10 @@ impl Engine {
         else {
             return Ok(());
         };
+        // A failover must keep or lose the seal, the successor and its record in that order.
+        self.confirm(timeline).await?;
         self.create_successor(task, &next, submission).await?;
+        self.confirm(timeline).await?;
         let continued = LineageCommand::Continued { successor: next, is_pinned };
         self.command_lineage(task, continued).await.map(drop)
     }

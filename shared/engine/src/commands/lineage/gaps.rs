@@ -62,8 +62,11 @@ impl Engine {
         let lineage = header.lineage();
         let owners = [lineage.budgets.as_slice(), &lineage.ledgers, &sources].concat();
         let mut expiring = Vec::new();
-        match self.scan_for_gap(&owners, &replaced, &mut expiring).await? {
-            Some(gap) => Err(CommandRejection::from(gap).into()),
+        if let Some(gap) = self.scan_for_gap(&owners, &replaced, &mut expiring).await? {
+            return Err(CommandRejection::from(gap).into());
+        }
+        match self.find_open_heir(header).await?.or(self.find_replaced_source(task).await?) {
+            Some(why) => Err(CommandRejection::RewindRefused(why).into()),
             None => Ok(expiring),
         }
     }
@@ -101,6 +104,7 @@ impl Engine {
             actor: Principal::system(),
             changes_max: BATCH_MAX,
             pause: None,
+            recovered_at: None,
             jitter: true,
         };
         let plan = match self.query(task, |it| decide(it, &preview, &given)).await {

@@ -26,6 +26,7 @@ impl Engine {
             actor: actor.clone(),
             changes_max: 0,
             pause: None,
+            recovered_at: None,
             jitter: true,
         };
         for parent in

@@ -94,9 +94,9 @@ impl ClaimService {
             let _ = append_chunks(&self.engine, &request.task, &at, 0, &[]).await;
         }
         if let Some(claim) = view.claim(&request.step).map_err(view_error)?
-            && definition.plan.once().is_some()
+            && (definition.plan.once().is_some() || definition.is_claim_intent())
         {
-            self.secure_key(&request.task, &request.step, claim).await?;
+            self.secure_claim(&request.task, definition, claim).await?;
         }
         if definition.plan.effect.is_some() {
             let declared = self.declared_effect(&request.task, definition, round);

@@ -160,15 +160,18 @@ impl ClaimService {
             self.replay_parent(task).await?;
         }
         let (limited, others): (Vec<_>, Vec<_>) =
-            starter.start.iter().partition(|step| needs_permit(&view, step));
+            starter.start.iter().partition(|step| self.needs_own_claim(&view, step));
         let claims = limited.iter().map(|step| self.claim_limited_call(&view, &starter, step));
         let claimed = futures::future::join_all(Vec::from_iter(claims)).await;
         let claimed = limited.into_iter().zip(&claimed);
         let mut calls = Vec::from_iter(claimed.filter_map(|(step, it)| Some((step, it.as_ref()?))));
         calls.extend(others.into_iter().map(|step| (step, &view)));
-        for (step, view) in calls {
-            let sent = sent.get(step).map(String::as_str);
-            match self.claimed_call(view, step.clone(), &id, sent).await {
+        // Concurrently, so that the intents of parallel calls share one write of the recovery log.
+        let attempts = calls.into_iter().map(|(step, view)| {
+            self.claimed_call(view, step.clone(), &id, sent.get(step).map(String::as_str))
+        });
+        for attempt in futures::future::join_all(Vec::from_iter(attempts)).await {
+            match attempt {
                 Err(EngineError::Refused(CommandRejection::Fenced { .. })) => {} // it is held now
                 claimed => synced.claims.extend(claimed?),
             }
@@ -245,6 +248,14 @@ impl ClaimService {
         }
     }
 
+    /// Returns true if a call cannot be claimed in the commit of its function's request.
+    fn needs_own_claim(&self, view: &View, step: &StepId) -> bool {
+        needs_permit(view, step)
+            || (self.engine.core.recovery.has_lost_work()
+                && view.definition(step).is_ok_and(|it| it.is_claim_intent())
+                && view.claim(step).is_ok_and(|claim| claim.is_none()))
+    }
+
     /// Acquires a call's limits and claims it for the function's worker. The call has no message,
     /// so one is sent unless it is claimed or throttled. After a crash, the ready sweep sends it.
     async fn claim_limited_call(
@@ -254,7 +265,7 @@ impl ClaimService {
         step: &StepId,
     ) -> Option<View> {
         let (task, function) = (view.task().clone(), view.claim(&request.at.step).ok().flatten());
-        if let Some(function) = function.filter(|_| request.awaits_permit(view, step)) {
+        if let Some(function) = function.filter(|_| request.may_claim(view, step)) {
             let claim_request = StepClaimRequest {
                 task: task.clone(),
                 step: step.clone(),

@@ -1,10 +1,10 @@
 //! Stores an intent so that neither a failover nor a restore can make its effect repeat.
 
 use async_recursion::async_recursion as boxed;
-use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::recovery::{IntentId, LogEntry, LoggedEffect};
 use standfast_domain::rules::{Command, EffectReporter, Intent, RecoveryCommand};
-use standfast_domain::state::record::{Effect, EffectStatus, Key, NotAppliedReason};
+use standfast_domain::state::record::{Effect, EffectClass, EffectStatus, Key, NotAppliedReason};
 use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::Span;
 
@@ -42,24 +42,34 @@ impl ClaimService {
             else {
                 return Ok(None);
             };
+            if effect.is_confirmed() {
+                // Without this, the step could succeed although the ledger has lost its take.
+                engine.confirm_receipt(timeline).await?;
+            }
             let is_sending =
                 effect.status == EffectStatus::InFlight && effect.attempt == at.attempt;
-            if !is_sending || !effect.class.needs_durable_store() {
+            if !is_sending || effect.class == EffectClass::None {
                 return Ok(Some(effect));
             }
+            // An idempotent intent is never retracted, because a resend is harmless.
+            let is_retractable = effect.class.needs_known_outcome();
             let unsettled = effect.intended_at.after(SETTLED_AGE).since(done.now);
-            if !done.changed && unsettled.0 > 0 && engine.store().replication().is_some() {
+            let is_replicated = engine.store().replication().is_some();
+            if is_retractable && !done.changed && unsettled.0 > 0 && is_replicated {
                 engine.clock().sleep(unsettled.to_std()).await;
                 continue;
             }
             let id = IntentId::of(task, &at.step, &intent.name, &effect);
-            match self.secure(&done.records, &id, &effect, timeline).await {
+            match self.secure(&done.records, &at.step, Some(&intent.name), timeline).await {
                 // A recovery that has ended meanwhile may have found this effect.
                 Ok(()) if engine.store_status().recovered_at != recovered_at => {}
                 Ok(()) => return Ok(Some(effect)),
                 Err(cause) => error = cause,
             }
-            if !done.changed || engine.now().await?.since(effect.intended_at) > RETRACTION_WINDOW {
+            if !is_retractable
+                || !done.changed
+                || engine.now().await?.since(effect.intended_at) > RETRACTION_WINDOW
+            {
                 break;
             }
             // A check or an operator has ruled out the earlier attempts of a repeated effect.
@@ -103,62 +113,45 @@ impl ClaimService {
         if engine.core.recovery.is_enabled() {
             wants.extend([Key::Meta, Key::Definition(step.clone())]);
         }
+        if !engine.core.recovery.has_lost_work() {
+            let command =
+                Command::RecordIntent { at: at.clone(), intent: Box::new(intent.clone()) };
+            return engine.execute(task, command, actor.clone(), wants).await;
+        }
         engine.keep_job_cancelled(task).await?;
-        let indexed = engine.lost_effects_around(task).await?;
-        let command = match indexed.is_empty() {
-            true => Command::RecordIntent { at: at.clone(), intent: Box::new(intent.clone()) },
-            false => Command::Recovery(Box::new(RecoveryCommand::RecordIntent {
-                at: at.clone(),
-                intent: Box::new(intent.clone()),
-                lost: engine.describe_lost(task, step, indexed.clone()).await?,
-            })),
+        let lost = engine.describe_lost(task, step).await?;
+        let (has_lost, timeline) = (!lost.effects.is_empty(), engine.timeline().await?);
+        let record = RecoveryCommand::RecordIntent {
+            at: at.clone(),
+            intent: Box::new(intent.clone()),
+            lost,
         };
-        let timeline = engine.timeline().await?;
+        let command = Command::Recovery(Box::new(record));
         let done = engine.execute(task, command, actor.clone(), wants).await?;
-        if let Some(effect) = done.records.effects(step).map_err(view_error)?.get(&intent.name)
-            && (effect.is_confirmed() || effect.is_open())
-        {
-            let key = effect.sent_key(task, step, &intent.name);
-            for own in indexed
-                .iter()
-                .filter(|it| it.id.key == key && it.request_sha256 == effect.request_sha256)
-            {
-                engine.confirm(timeline).await?;
-                engine.forget_lost(own).await?;
-            }
+        if has_lost {
+            engine.forget_reached(task, step, &intent.name, timeline).await?;
         }
         Ok(done)
     }
 
-    /// Waits for the replicas and the recovery log.
-    async fn secure(
+    /// Waits for the replicas, and logs the effect with a name. `view` has the header and `Meta`.
+    pub(super) async fn secure(
         &self,
         view: &View,
-        id: &IntentId,
-        effect: &Effect,
+        step: &StepId,
+        name: Option<&str>,
         timeline: Timeline,
     ) -> Result<(), EngineError> {
         let engine = self.engine();
-        let log = async {
-            if engine.core.recovery.is_enabled() {
-                let logged = LoggedEffect {
-                    id: id.clone(),
-                    job: engine.job_of(view).await?,
-                    handler: view
-                        .definition(&id.step)
-                        .map_err(view_error)?
-                        .plan
-                        .uses
-                        .as_str()
-                        .to_owned(),
-                    request_sha256: effect.request_sha256.clone(),
-                    receipt: None,
-                };
+        // The log must not offer the key of an intent that a failover has lost.
+        engine.confirm(timeline).await?;
+        if let Some(name) = name.filter(|_| engine.core.recovery.is_enabled()) {
+            let job = engine.job_of(view).await?;
+            let describe = |view: &View| LoggedEffect::of(view, step, name, &job);
+            if let Some(logged) = engine.query_view(&mut view.clone(), describe).await? {
                 engine.log(LogEntry::Intent(logged)).await?;
             }
-            Ok(())
-        };
-        tokio::try_join!(biased; log, engine.confirm(timeline))?;
+        }
         match engine.store_pause().await {
             Some(pause) => Err(StoreError::Unreplicated(pause.message().to_owned()).into()),
             None => Ok(()),

@@ -8,12 +8,10 @@ use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::rules::Command;
 use standfast_domain::rules::flow::{FlowCommand, needs_permit};
 use standfast_domain::rules::once::{OnceOutcome, Verdict};
-use standfast_domain::state::record::{Claim, Key};
-use standfast_domain::state::view::{Attempt, View};
+use standfast_domain::state::view::View;
 
 use super::once_keys::{DecidedKey, OnceStatus};
-use super::{ClaimService, StepClaimRequest, view_error};
-use crate::ports::StoreError;
+use super::{ClaimService, StepClaimRequest};
 use crate::{EngineError, retry_on_conflict};
 
 impl ClaimService {
@@ -85,44 +83,6 @@ impl ClaimService {
         let command = Command::Flow(Box::new(FlowCommand::Once(ticket, outcome)));
         let done = engine.execute(task, command, Principal::system(), Vec::new()).await?;
         Ok((is_final && done.changed).then_some(None))
-    }
-
-    /// Waits until neither a failover nor a restore can lose a claim or the record that names it.
-    /// Every path on which an attempt reaches its worker leads through here.
-    #[boxed]
-    pub(super) async fn secure_key(
-        &self,
-        task: &TaskId,
-        step: &StepId,
-        claim: &Claim,
-    ) -> Result<(), EngineError> {
-        let Some(permit) = claim.permit.as_ref().and_then(|it| it.once.as_ref()) else {
-            return Ok(());
-        };
-        let engine = self.engine();
-        let (timeline, recovered_at) =
-            (engine.timeline().await?, engine.store_status().recovered_at);
-        let view = engine.view(task, &[Key::Claim(step.clone())]).await?;
-        let is_stored = view.claim(step).map_err(view_error)?.is_some_and(|it| {
-            (&it.worker, it.started_at, &it.permit)
-                == (&claim.worker, claim.started_at, &claim.permit)
-        });
-        let record = engine.load_once(&permit.key).await?.0.filter(|record| {
-            is_stored && record.holder.as_ref().is_some_and(|it| it.ticket == permit.ticket)
-        });
-        let Some(record) = record else {
-            let Claim { attempt, epoch, worker, principal, .. } = claim.clone();
-            let at = Attempt { step: step.clone(), attempt, epoch, worker };
-            self.hand_back(task, at, "the store has lost its `once` key".into(), principal).await?;
-            return Err(CommandRejection::Fenced { step: step.clone(), attempt }.into());
-        };
-        tokio::try_join!(biased; engine.log_once(&permit.key, record), engine.confirm(timeline))?;
-        let why = match engine.store_pause().await {
-            Some(pause) => pause.message(),
-            None if engine.store_status().recovered_at != recovered_at => "a recovery has ended",
-            None => return Ok(()),
-        };
-        Err(StoreError::Unreplicated(why.to_owned()).into())
     }
 }
 

@@ -8,6 +8,7 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::recovery::{IntentId, LogEntry, LoggedEffect};
 use standfast_domain::state::record::{Payload, StepStatus};
+use standfast_domain::state::view::View;
 
 use super::{ClaimService, ClaimedAttempt, OutcomeReport, StepClaimRequest, view_error};
 use crate::EngineError;
@@ -27,9 +28,11 @@ impl ClaimService {
             let logged = LoggedEffect {
                 id,
                 job: engine.job_of(&view).await?,
+                fork: engine.query(task, View::job).await?.fork,
                 handler: view.definition(step).map_err(view_error)?.plan.uses.as_str().to_owned(),
                 request_sha256: String::new(),
                 receipt: Some(Payload::Inline(Value::Null)),
+                is_idempotent: false,
             };
             // The undo has run, so refusing its result could only make it run again.
             let _ = engine.log(LogEntry::Intent(logged)).await;

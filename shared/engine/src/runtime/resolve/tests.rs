@@ -25,6 +25,7 @@ const CONTEXT: BatchContext<'_> = BatchContext {
     evaluator: &ExpressionEvaluator,
     notifies: false,
     pause: None,
+    recovered_at: None,
     jitter: true,
 };
 

@@ -243,9 +243,21 @@ impl<'v> LiveRun<'v> {
         entry: &'v Entry,
         is_same: bool,
     ) -> Result<Option<&'v Holder>, DecideError> {
+        self.find_holder(entry, |holder| !(is_same && holder.role == Role::Replaced))
+    }
+
+    /// Returns a step of this run, other than this one, whose result is an entry's receipt.
+    pub fn taker_of(&mut self, entry: &'v Entry) -> Result<Option<&'v Holder>, DecideError> {
+        self.find_holder(entry, |holder| !holder.is_decision() && holder.role != Role::Sent)
+    }
+
+    fn find_holder(
+        &mut self,
+        entry: &'v Entry,
+        counts: impl Fn(&Holder) -> bool,
+    ) -> Result<Option<&'v Holder>, DecideError> {
         for holder in entry.holders.iter().rev() {
-            let is_other = !holder.is(self.view.task(), self.step);
-            if is_other && !(is_same && holder.role == Role::Replaced) && self.includes(holder)? {
+            if !holder.is(self.view.task(), self.step) && counts(holder) && self.includes(holder)? {
                 return Ok(Some(holder));
             }
         }

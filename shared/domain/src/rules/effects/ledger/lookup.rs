@@ -124,38 +124,53 @@ fn standing<'v>(
     })
 }
 
-/// Returns a rewound entry with a name or a request that the rerun has not accounted for.
+/// What a rewound entry has in common with a new effect.
+#[derive(Clone, Copy)]
+enum Likeness<'a> {
+    /// Another handler has sent it. A decision about a different request does not account for it.
+    Request(&'a LedgerId),
+    Name(&'a LedgerId),
+}
+
+/// Returns a rewound entry that the rerun has not accounted for: one with the new effect's request,
+/// or else, if `by_name`, with its name.
 pub(super) fn similar<'v>(
     view: &'v View,
     run: &mut LiveRun<'v>,
     new: NewEffect<'_>,
+    by_name: bool,
+    is_own: impl Fn(&Entry) -> bool,
 ) -> Result<Found<'v>, DecideError> {
     let name = &new.step.effect_name_id(new.name);
     let request = (!new.is_opaque()).then(|| LedgerId::of(&new.request_sha256));
-    let request = request.as_ref();
-    let shards = RewoundEntry::shards(name, request);
-    let keys = Vec::from_iter(shards.iter().flat_map(|shard| {
+    let by_request = request.as_ref().map(|it| (Likeness::Request(it), it.request_shard()));
+    let shards =
+        by_request.into_iter().chain(by_name.then(|| (Likeness::Name(name), name.name_shard())));
+    let keys = Vec::from_iter(shards.flat_map(|(likeness, shard)| {
         let scopes = view.rewound_scopes().into_iter().flatten();
-        scopes.map(|scope| view.key_of(scope, Key::Rewound(*shard)))
+        scopes.map(move |scope| (likeness, view.key_of(scope, Key::Rewound(shard))))
     }));
-    view.require(keys.iter().cloned())?;
-    let is_similar = |it: &RewoundEntry| {
-        it.name == *name || (request.is_some() && it.request.as_ref() == request)
-    };
+    view.require(keys.iter().map(|(_, key)| key.clone()))?;
     let job = run.job.clone();
     let mut found = Found::default();
-    for key in keys {
+    for (likeness, key) in keys {
+        let is_same = matches!(likeness, Likeness::Request(_));
+        let is_similar = |it: &RewoundEntry| match likeness {
+            Likeness::Request(request) => it.request.as_ref() == Some(request),
+            Likeness::Name(name) => it.name == *name,
+        };
         let listed = view.rewound_shard(&key)?;
         let similar = Vec::from_iter(listed.iter().filter(|it| is_similar(it)));
         view.entries(&job, similar.iter().map(|it| &it.entry))?;
-        let untaken = all_of(similar.iter().map(|it| untaken(view, &job, it)))?;
+        let untaken = all_of(similar.iter().map(|it| untaken(view, &job, it, is_same)))?;
         let open =
             similar.iter().zip(untaken).filter_map(|(it, entry)| Some((&it.entry, (*it, entry?))));
         let open = BTreeMap::from_iter(open);
         let entries = all_of(similar.iter().filter_map(|it| open.get(&it.entry)).map(
             |&(rewound, entry)| {
-                let is_accounted = is_expected(view, run, rewound)?
-                    || run.holder_of(entry, false)?.is_some()
+                let is_accounted = is_own(entry)
+                    || is_expected(view, run, rewound)?
+                    || run.holder_of(entry, is_same)?.is_some()
                     || is_inside(view, new, entry)?;
                 Ok((!is_accounted).then_some(entry))
             },
@@ -191,11 +206,13 @@ fn untaken<'v>(
     view: &'v View,
     job: &Job,
     rewound: &RewoundEntry,
+    is_same: bool,
 ) -> Result<Option<&'v Entry>, DecideError> {
     let Some(entry) = view.entry(job, &rewound.entry)?.filter(|it| it.stands()) else {
         return Ok(None);
     };
     let users = entry.users_after(rewound.uses, job.fork.as_ref());
+    let users = users.filter(|it| !is_same || it.role != Role::Replaced || it.is_renamed);
     let is_taken = all_of(users.map(|holder| is_in_rewound_task(view, holder)))?.contains(&false);
     Ok((!is_taken).then_some(entry))
 }

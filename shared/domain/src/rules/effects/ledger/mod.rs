@@ -19,7 +19,9 @@ use self::live_run::LiveRun;
 pub(crate) use self::new_effect::NewEffect;
 use crate::error::DecideError;
 use crate::state::ledger::{Entry, EntryStatus, Holder, LedgerId, LedgerKey};
-use crate::state::record::{Effect, Key, Payload, Record, StepGroup, StepStatus, effect_key};
+use crate::state::record::{
+    Definition, Effect, Key, Payload, Record, StepGroup, StepState, StepStatus,
+};
 use crate::state::view::{View, common_name};
 
 /// What the ledger says about a new effect.
@@ -54,10 +56,7 @@ pub(crate) fn judge<'v>(view: &'v View, new: NewEffect<'v>) -> Result<Judgement<
     view.require([Key::Meta, Key::Effects(step.clone())])?;
     let mut run = LiveRun::of(view, new.step, new.state)?;
     let recorded = view.effects(step)?.remove(new.name);
-    let key = match &recorded {
-        Some(effect) => effect.key(task, step, new.name),
-        None => effect_key(task, step, new.name, 1),
-    };
+    let key = view.effect_key(step, new.name)?;
     let (own_id, request) = (LedgerId::of_key(&key), new.id(view));
     let keys = [LedgerKey::Entry(own_id.clone()), LedgerKey::Request(request.clone())];
     view.require(keys.map(|key| run.job.key(key)))?;
@@ -89,12 +88,19 @@ pub(crate) fn judge<'v>(view: &'v View, new: NewEffect<'v>) -> Result<Judgement<
             Verdict::Own { is_stale: true }
         }
         Some(entry) => verdict_on(view, new, entry)?,
-        None if standing == Some(OwnStanding::Changed) => Verdict::Own { is_stale: true },
-        None if is_decided || new.step.step_group() != StepGroup::Main => Verdict::Send,
         None => {
-            let similar = lookup::similar(view, &mut run, new)?;
+            let is_changed = standing == Some(OwnStanding::Changed);
+            let is_main = new.step.step_group() == StepGroup::Main;
+            // Only a hold that shows an entry with the same request can settle that entry.
+            let by_name = !is_changed && !is_decided;
+            let similar = match is_main {
+                true => lookup::similar(view, &mut run, new, by_name, is_own)?,
+                false => lookup::Found::default(),
+            };
             notes.extend(similar.notes);
-            similar.entry.map_or(Verdict::Send, Verdict::Hold)
+            let otherwise =
+                if is_changed { Verdict::Own { is_stale: true } } else { Verdict::Send };
+            similar.entry.map_or(otherwise, Verdict::Hold)
         }
     };
     Ok(Judgement { verdict, notes })
@@ -161,6 +167,16 @@ fn verdict_on<'v>(
     } else {
         Verdict::Hold(entry)
     })
+}
+
+/// Returns the step that has taken an entry's receipt for the run of another step, if one has.
+pub(crate) fn taker<'v>(
+    view: &'v View,
+    step: &'v Definition,
+    state: &StepState,
+    entry: &'v Entry,
+) -> Result<Option<&'v Holder>, DecideError> {
+    LiveRun::of(view, step, state)?.taker_of(entry)
 }
 
 /// Returns true while a step is sending or undoing an effect, and needs no operator to finish.
