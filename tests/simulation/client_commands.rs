@@ -22,7 +22,7 @@ pub async fn issue(world: &Simulation, key: &str, task: &TaskId, wish: ClientCom
     match wish {
         ClientCommand::Stop(mode) => stop(world, key, task, mode).await,
         ClientCommand::StopAsShown(mode) => stop_as_shown(world, key, task, mode).await,
-        ClientCommand::StopAttempt => stop_attempt(world, key, task).await,
+        ClientCommand::StopAttempt => stop_attempt(world, key, task, true).await,
         ClientCommand::Signal(number) => signals::send(world, key, task, number).await,
         ClientCommand::Rewind => rewinds::rewind(world, task).await,
         ClientCommand::Pause => {
@@ -113,7 +113,7 @@ async fn stop_as_shown(world: &Simulation, key: &str, task: &TaskId, mode: StopM
 }
 
 /// Stops one of the attempts that run, if any does, or takes its step to do it by hand.
-async fn stop_attempt(world: &Simulation, key: &str, task: &TaskId) {
+pub async fn stop_attempt(world: &Simulation, key: &str, task: &TaskId, may_take: bool) {
     let Ok(running) = call_until_answered(world, |api| running(api, task.clone())).await else {
         return;
     };
@@ -125,7 +125,7 @@ async fn stop_attempt(world: &Simulation, key: &str, task: &TaskId) {
     let wanted = (step.clone(), attempt);
     update_client_view(world, key, |told| told.stopped_attempts.extend([wanted]));
     let reason = Some("as it was drawn".to_owned());
-    let takes = world.chance(300);
+    let takes = world.chance(300) && may_take;
     let command = match takes {
         true => Command::TakeStep { step: step.clone(), reason },
         false => Command::StopAttempt { step: step.clone(), attempt, reason },

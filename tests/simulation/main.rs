@@ -242,6 +242,8 @@ fn regression_seeds_pass() {
         ("a fork does not know a payment that a restore has lost", guarantees::run_seed(94)),
         ("a failover loses a step, but not its child task", guarantees::run_seed(640)),
         ("a failover loses a child task, but not its start", guarantees::run_seed(808)),
+        ("a fork takes a receipt that a kept generation had kept", guarantees::run_seed(122)),
+        ("a lost payment is ruled out by a later attempt", guarantees::once::run_seed(10)),
         ("a restore revives a cancelled task", guarantees::lost_writes::run_seed(386)),
         ("a restore repeats a payment", guarantees::lost_writes::run_seed(470)),
     ];

@@ -221,7 +221,8 @@ fn who_has_not_heard_that_its_attempt_was_stopped_sends_before_the_next_one_begi
         let name = first_start(world).await;
         let until = world.trace.elapsed() + Duration::from_secs(50);
         world.processes.lock().unwrap()[&name].cut_off(until);
-        issue_command(world, ClientCommand::StopAttempt).await;
+        let task = world.client_views.lock().unwrap()["task-0"].0.clone();
+        crate::client_commands::stop_attempt(world, "task-0", &task, false).await;
     });
     assert_eq!((accepted(&changes), senders(&world)), (Some(2), vec![1, 2]));
 }
@@ -231,7 +232,8 @@ fn who_has_heard_that_its_attempt_was_stopped_sends_nothing() {
     let acts = step(12_000, "deaf", json!({ "class": "idempotent" }));
     let (world, changes) = run_scenario(acts, async |world| {
         first_start(world).await;
-        issue_command(world, ClientCommand::StopAttempt).await;
+        let task = world.client_views.lock().unwrap()["task-0"].0.clone();
+        crate::client_commands::stop_attempt(world, "task-0", &task, false).await;
     });
     assert_eq!((accepted(&changes), senders(&world)), (Some(2), vec![2]));
 }

@@ -481,7 +481,7 @@ fn add_notifications(view: &mut View, events: &[Event]) -> Result<(), DecideErro
             notification.hold.as_mut().filter(|it| it.reason == HoldReason::Approval)
             && let Some(step) = &hold.step
         {
-            hold.message += &sent_effects_note(view, step)?;
+            hold.message += &sent_effects_note(view, step, events)?;
         }
         if view.meta()?.flow.publish_result
             && notification.continued_as.is_none()

@@ -8,7 +8,8 @@ use crate::ids::StepId;
 use crate::plan::EffectClass;
 use crate::rules::effects::ledger::{NewEffect, Verdict, judge, taker};
 use crate::rules::once;
-use crate::state::ledger::{EarlierEffect, EntryStatus};
+use crate::state::event::{Change, Event};
+use crate::state::ledger::{EarlierEffect, EntryStatus, Job};
 use crate::state::record::{Definition, Key, MAIN_EFFECT, is_declared};
 use crate::state::view::View;
 
@@ -116,7 +117,17 @@ pub fn earlier_effects(
 }
 
 /// Returns the sentences that tell an approver which effects of a step have already happened.
-pub(crate) fn sent_effects_note(view: &View, step: &StepId) -> Result<String, DecideError> {
+/// `events` are those of the commit that asks for the approval.
+pub(crate) fn sent_effects_note(
+    view: &View,
+    step: &StepId,
+    events: &[Event],
+) -> Result<String, DecideError> {
+    // The ledger of a new job is empty, and has another ID each time that the commit is decided.
+    let is_new = events.iter().any(|it| matches!(it.change, Change::TaskSubmitted { .. }));
+    if is_new && view.job()? == Job::of_root(view.task(), view.header()?.created_at) {
+        return Ok(String::new());
+    }
     view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     if state.effects == 0 && definition.plan.effect.is_none() {

@@ -26,6 +26,8 @@ pub struct Books {
     /// By job, the one change of its amount.
     pub corrections: BTreeMap<usize, Correction>,
     pub decisions: Vec<Decision>,
+    /// The orders whose steps an operator has completed by hand.
+    pub manual: BTreeSet<u64>,
     /// Whether confirmed writes have been lost.
     pub is_restored: bool,
     pub violations: Vec<String>,
@@ -101,7 +103,7 @@ impl Books {
     }
 
     /// Checks that the table calls for a hold: the earlier effect is uncertain and cannot be resent
-    /// under its key, or it was rewound and has the name of the new one.
+    /// under its key, it was completed by hand, or it was rewound and has the name of the new one.
     pub fn check_hold(&mut self, trace: &Trace, job: usize, hold: &Value) {
         let earlier = self.intents.get(text(&hold["effect"]["key"]));
         let is_uncertain = earlier.is_none_or(|it| !it.is_confirmed);
@@ -110,6 +112,7 @@ impl Books {
             ("effect_changed", Some(old), Some(new)) if old != new => {
                 self.rerun.contains(&job) && payer(order_of(&old)) == payer(order_of(&new))
             }
+            ("effect_changed", _, Some(new)) if self.manual.contains(&order_of(&new)) => true,
             ("effect_changed", ..) => is_uncertain && earlier.is_none_or(|it| !it.is_idempotent),
             // The recovery log can have an effect without its outcome.
             ("uncertain_effect" | "once_conflict", ..) => is_uncertain || self.is_restored,

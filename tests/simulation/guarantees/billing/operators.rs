@@ -151,7 +151,11 @@ fn choose_answer(run: &Run, task: &str, hold: &Value) -> Value {
             json!({ "answer": "happened", "receipt": receipt })
         }
         ("uncertain_effect", None, _) => json!({ "answer": "not_happened" }),
-        ("once_conflict", _, Some(receipt)) => json!({ "answer": "respond", "input": receipt }),
+        ("once_conflict", _, Some(receipt)) => {
+            let order = order_of(&books.payments[receipt].request);
+            books.manual.insert(order);
+            json!({ "answer": "respond", "input": receipt })
+        }
         ("effect_changed", _, Some(_)) if !is_changed || run.client.world.chance(500) => {
             json!({ "answer": "keep" })
         }

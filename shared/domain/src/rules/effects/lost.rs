@@ -45,7 +45,7 @@ pub(crate) struct Candidate<'a> {
 /// What replaces a plain intent.
 pub(crate) enum Match<'l> {
     Receipt(&'l Payload),
-    /// It is sent under another key.
+    /// It is sent under this key, which may have been sent before.
     Key(String),
     /// This intent stands for the lost effect until an operator has answered the hold.
     Hold(Box<(IntentRecord, Hold)>),
@@ -131,7 +131,8 @@ impl Candidate<'_> {
         }
         let related = self.related(lost, &key)?;
         if let Some(found) = self.find_identical(&related, &key)? {
-            return Ok(Some(found).filter(|it| !matches!(it, Match::Key(own) if *own == key)));
+            // Even its own key is taken over, so that a later attempt cannot rule the effect out.
+            return Ok(Some(found));
         }
         // The provider must not take the request for one that it has seen under this key.
         let new_key = format!("{key}.{}", now.0);

@@ -135,7 +135,6 @@ pub async fn prepare_fork(
     if let Some(why) = engine.find_replaced_source(&of.task).await? {
         return Err(CommandRejection::ForkRefused(why).into());
     }
-    engine.check_copy(&of.task, CommandRejection::ForkRefused).await?;
     if of.header.lineage().is_collecting {
         // A fork right after a rewind is refused only if replaced tasks are still open.
         engine.collect_ended(&of.task).await?;
@@ -181,6 +180,8 @@ pub async fn prepare_fork(
     }
     let inherited = Some(Box::new(inherited));
     let submission = Submission { sha256, idempotency_key: key, inherited, ..submission };
+    // This comes last, so that it sees any restore that the reads above have seen.
+    engine.check_copy(&of.task, CommandRejection::ForkRefused).await?;
     Ok(PreparedFork {
         task: new,
         submission,

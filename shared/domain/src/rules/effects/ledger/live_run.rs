@@ -320,8 +320,12 @@ impl<'v> LiveRun<'v> {
     /// Returns true if a fork or resumed task of this run has kept the result of another path.
     fn has_kept(&mut self, other: &mut Path<'v>, holder: &'v Holder) -> Result<bool, DecideError> {
         let view = self.view;
+        let fork = self.job.fork.as_ref().map(|fork| view.header_of(fork)).transpose()?.flatten();
+        let generations = fork.map(|fork| &fork.lineage().kept_generations);
         let own = self.path.complete(view)?.iter().map(|link| link.node());
-        let heirs = Vec::from_iter(own.map(|(Node::Task(task) | Node::Series(task))| task));
+        let mut heirs = Vec::from_iter(own.map(|(Node::Task(task) | Node::Series(task))| task));
+        // The first generation of a kept chain can itself be a fork that has kept results.
+        heirs.extend(generations.into_iter().flat_map(BTreeMap::keys));
         // The source may have rewound this work since, which does not affect what was kept.
         for link in other.complete(view)?.to_vec() {
             match link {
@@ -329,9 +333,7 @@ impl<'v> LiveRun<'v> {
                 Link::Step { .. } => {}
                 Link::Task { task, .. } if has_not_returned(view, task)? => break,
                 Link::Task { task, series } => {
-                    let fork = self.job.fork.as_ref().map(|fork| view.header_of(fork));
-                    if let Some(fork) = fork.transpose()?.flatten()
-                        && let Some(next) = fork.lineage().kept_generations.get(series)
+                    if let Some(next) = generations.and_then(|it| it.get(series))
                         && let Some(chain) =
                             view.header_of(task)?.and_then(|it| it.lineage().chain.as_ref())
                     {
@@ -344,7 +346,11 @@ impl<'v> LiveRun<'v> {
                     if let Some((task, _)) = heirs.iter().zip(kept).find(|(_, kept)| *kept) {
                         let mut path =
                             Path::new(Link::Step { task, step: &position.step, round: 1 });
-                        return self.reaches(&mut path, holder);
+                        let is_earlier = generations.is_some_and(|it| it.contains_key(*task));
+                        return match is_earlier {
+                            true => self.has_kept(&mut path, holder),
+                            false => self.reaches(&mut path, holder),
+                        };
                     }
                     if link.is_cut(view)? {
                         break;

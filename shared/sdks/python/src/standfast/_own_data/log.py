@@ -199,7 +199,7 @@ class ChangeLog:
                 self._forget(call)
 
     def _redo_as_replay(self, call: Recording, changes: Json, is_skipped: bool) -> None:
-        """Gives this run the same copies. Parallel calls could still be using the originals."""
+        """Puts the same copies into this run. Parallel calls may still be using the originals."""
         self.observe(_TASK)
         self._undo(call.id())
         self._snapshot, self._applied = self._look(), {}

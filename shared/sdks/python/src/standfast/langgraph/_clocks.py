@@ -1,4 +1,4 @@
-"""Gives the graph code that every replay repeats a time and random numbers that repeat too.
+"""Replays the time and random numbers of the graph code that every replay repeats.
 
 That code runs beside the task, so it cannot use the task's clock, which moves with every entry.
 Each run, node and `@task` has its own, which moves only when its code receives a result.
