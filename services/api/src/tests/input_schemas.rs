@@ -125,6 +125,22 @@ async fn corrections_forks_and_amendments_are_converted_and_validated() {
 }
 
 #[tokio::test]
+async fn a_correction_or_fork_can_set_a_parameter_that_was_left_at_its_default() {
+    let task = deployed().await.submit(start(json!({ "cents": 1 }))).await;
+    task.run("main", json!({})).await;
+    for path in ["rewind/plan", "forks"] {
+        let request = json!({ "input": { "orders": 18 } });
+        assert_eq!(task.invalid_fields("POST", path, request).await, ["/input/orders"]);
+    }
+    let fork = task.fork(json!({ "from": "0", "input": { "order": 18 } })).await;
+    task.rewind(json!({ "input": { "order": 18 } })).await;
+    for task in [&fork, &task] {
+        assert_eq!(task.get("input").await, json!({ "cents": 1, "order": "18" }));
+    }
+    assert_eq!(task.claim("main").await["input"], json!({ "cents": 1, "order": "18" }));
+}
+
+#[tokio::test]
 async fn every_form_of_a_start_is_converted_and_validated() {
     let world = deployed().await;
     let plan =

@@ -1,6 +1,6 @@
 //! Validates inputs and outputs that an operator or approver supplies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use standfast_domain::arguments::conversion::schema_like;
@@ -54,8 +54,9 @@ impl Submitter<'_> {
     ) -> Result<Value, RequestError> {
         let conform = |announced: &dyn Announced| {
             let mut input = previous.clone();
-            replace_fields(&mut input, fields.clone())?;
-            for schema in InputSchema::of_task(steps, announced.definitions()) {
+            let schemas = InputSchema::of_task(steps, announced.definitions());
+            replace_fields(&mut input, fields, &schemas)?;
+            for schema in schemas {
                 reject_faults("/input", pairs(schema.conform_replacement(&mut input, previous)))?;
             }
             // The other fields stay as they are, because steps may have run with them.
@@ -120,24 +121,28 @@ pub(crate) fn output_size_fault(output: &Value) -> Option<(String, String)> {
     (bytes > VALUE_BYTES_MAX).then(|| (String::new(), message()))
 }
 
-/// Replaces existing fields of an input.
-fn replace_fields(input: &mut Value, fields: BTreeMap<String, Value>) -> Result<(), RequestError> {
-    let known = input.as_object_mut().filter(|known| !known.is_empty());
-    let known = known.ok_or_else(|| RequestError::invalid("/input", "the task has no input"))?;
+/// Replaces fields of an input. They must exist, or be parameters that were left at their defaults.
+fn replace_fields(
+    input: &mut Value,
+    fields: &BTreeMap<String, Value>,
+    schemas: &[InputSchema<'_>],
+) -> Result<(), RequestError> {
+    let declared = schemas.iter().map(|schema| &schema.0["properties"]);
+    let objects = declared.chain([&*input]).filter_map(Value::as_object);
+    let known = BTreeSet::from_iter(objects.flat_map(|it| it.keys().map(String::as_str)));
+    if known.is_empty() || !(input.is_object() || input.is_null()) {
+        return Err(RequestError::invalid("/input", "the task has no input"));
+    }
     if fields.is_empty() {
-        return Err(RequestError::invalid(
-            "/input",
-            "expected at least one field with its new value",
-        ));
+        let message = "expected at least one field with its new value";
+        return Err(RequestError::invalid("/input", message));
     }
-    for (name, value) in fields {
-        let Some(field) = known.get_mut(&name) else {
-            let known: Vec<&str> = known.keys().map(String::as_str).collect();
-            let message = format!("expected one of the task's inputs: {}", known.join(", "));
-            return Err(RequestError::invalid(&format!("/input/{name}"), message));
-        };
-        *field = value;
+    if let Some(name) = fields.keys().find(|name| !known.contains(name.as_str())) {
+        let known = Vec::from_iter(known).join(", ");
+        let message = format!("expected one of the task's inputs: {known}");
+        return Err(RequestError::invalid(&format!("/input/{name}"), message));
     }
+    fields.iter().for_each(|(name, value)| input[name] = value.clone());
     Ok(())
 }
 
