@@ -100,7 +100,7 @@ fn is_large((field, bytes): &(String, Option<Vec<u8>>)) -> bool {
     let bytes = bytes.as_ref().map_or(0, Vec::len);
     bytes > VALUE_BYTES_MAX
         && match field.split('/').next() {
-            Some("with" | "check" | "out" | "result" | "signal" | "input") => true,
+            Some("with" | "check" | "out" | "receipt" | "result" | "signal" | "input") => true,
             Some("meta" | "def" | "inherited") => bytes > DEFINITION_BYTES_MAX,
             _ => false,
         }

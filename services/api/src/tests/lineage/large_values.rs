@@ -119,3 +119,32 @@ async fn a_page_of_large_messages_ends_early() {
         assert_eq!(Vec::from_iter(numbers), expected, "{query}");
     }
 }
+
+#[tokio::test]
+async fn a_large_receipt_outlives_the_task_from_which_it_was_taken() {
+    let mut source = Function::begin().await;
+    let mut fork = Function::claim(&source.task.fork(json!({})).await).await;
+    let intend = async |task: &Scenario| {
+        let claim = task.claim("pay").await;
+        let intent = json!({ "class": "irreversible", "request": { "usd": 5 } });
+        (task.report(&claim, "effects/pay", intent).await, claim)
+    };
+    source.call("pay", json!({ "usd": 5 }), json!({}), json!({})).await;
+    let (_, claim) = intend(&source.task).await;
+    source.task.report(&claim, "effects/pay/receipt", json!({ "receipt": large("r") })).await;
+    source.task.complete(&claim, json!({})).await;
+    source.finish().await;
+
+    fork.call("pay", json!({ "usd": 5 }), json!({}), json!({})).await;
+    let (told, claim) = intend(&fork.task).await;
+    assert!(told["do"] == "kept" && told["receipt"] == large("r"));
+    fork.task.complete(&claim, json!({})).await;
+    fork.finish().await;
+
+    source.task.idle().await;
+    assert_eq!(source.task.send("own", "DELETE", "", Value::Null).await.status, 200);
+    let mut fork = fork.restart().await;
+    fork.call("pay", json!({ "usd": 5 }), json!({}), json!({})).await;
+    let (told, _) = intend(&fork.task).await;
+    assert!(told["do"] == "kept" && told["receipt"] == large("r"));
+}

@@ -96,7 +96,7 @@ pub(crate) fn before_claim(
         (Verdict::Retry(entry), _) => Next::Run(take_key(view, new, entry)?.into()),
         (Verdict::Take(entry), _) => with_receipt(
             take_receipt(view, new, entry)?,
-            ledger::receipt(view, entry)?,
+            ledger::receipt(view, entry)?.as_ref(),
             entry.class,
         ),
         (Verdict::Wait(entry), _) => held(holds::waiting(view, entry, now, now)),
@@ -233,7 +233,7 @@ pub(super) fn take_receipt(
     new: NewEffect<'_>,
     entry: &Entry,
 ) -> Result<Decision, DecideError> {
-    let receipt = ledger::receipt(view, entry)?.cloned().unwrap_or(Payload::Inline(Value::Null));
+    let receipt = ledger::receipt(view, entry)?.unwrap_or(Payload::Inline(Value::Null));
     let SetAside { mut changes, generation } = set_aside(view, new)?;
     let shown = requests::of_entry(view, entry)?;
     let earlier = holds::describe(view, new, entry);
@@ -396,7 +396,7 @@ pub(crate) fn answer(
             return Ok(Answered::Kept(take_key(view, new, entry)?.into()));
         }
         Some(entry) if entry.stands() => {
-            return kept(take_receipt(view, new, entry)?, ledger::receipt(view, entry)?);
+            return kept(take_receipt(view, new, entry)?, ledger::receipt(view, entry)?.as_ref());
         }
         // A retry of an effect that was not sent is the first request.
         Some(_) if hold.may_be_retry() => {}

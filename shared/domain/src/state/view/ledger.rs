@@ -13,7 +13,9 @@ use crate::state::ledger::{
     RewoundEntry, Stamp,
 };
 use crate::state::record::{Definition, Effect, Key, Meta, Record, StepGroup, StepState};
-use crate::state::record::{EffectClass, MAIN_EFFECT, StepStatus, effect_key, is_declared};
+use crate::state::record::{
+    EffectClass, MAIN_EFFECT, Payload, StepStatus, effect_key, is_declared,
+};
 use crate::time::Time;
 
 impl Job {
@@ -228,6 +230,21 @@ impl View {
             ReceiptLocation::Record(name) => Key::Receipt(step, name.clone(), holder.generation),
         };
         Some(self.key_of(&holder.task, key))
+    }
+
+    /// Returns the value of a payload, unless its blob has been deleted.
+    pub(crate) fn payload_value<'v>(
+        &'v self,
+        payload: &'v Payload,
+    ) -> Result<Option<&'v Value>, DecideError> {
+        let key = match payload {
+            Payload::Inline(value) => return Ok(Some(value)),
+            Payload::Blob { name, .. } => Key::blob(name),
+        };
+        Ok(match key.map(|key| self.get(&key)).transpose()?.flatten() {
+            Some(Record::Blob(value)) => Some(value),
+            _ => None,
+        })
     }
 
     /// Returns true if another step has resent an uncertain effect, and records its outcome.

@@ -195,14 +195,14 @@ pub(crate) fn is_busy(view: &View, entry: &Entry) -> Result<bool, DecideError> {
     Ok(is_active && view.header_of(task)?.is_some_and(|header| !header.state.is_final()))
 }
 
-/// Returns an entry's receipt, unless it has none or its task has been deleted.
-pub(crate) fn receipt<'v>(
-    view: &'v View,
-    entry: &Entry,
-) -> Result<Option<&'v Payload>, DecideError> {
+/// Returns a copy of an entry's receipt, unless it has none or its task has been deleted.
+pub(crate) fn receipt(view: &View, entry: &Entry) -> Result<Option<Payload>, DecideError> {
     for key in entry.holders.iter().filter_map(|holder| view.receipt_key_of(holder)) {
-        if let Some(Record::Payload(receipt)) = view.get(&key)? {
-            return Ok(Some(receipt));
+        // A blob is deleted with its task, so another task must not refer to it.
+        if let Some(Record::Payload(receipt)) = view.get(&key)?
+            && let Some(value) = view.payload_value(receipt)?
+        {
+            return Ok(Some(Payload::Inline(value.clone())));
         }
     }
     Ok(None)
