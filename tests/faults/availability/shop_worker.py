@@ -102,6 +102,11 @@ async def rental(order: str) -> str:
     return await deposit(order)
 
 
+@app.task
+async def delegated_rental(order: str) -> str:
+    return await rental(order)
+
+
 @app.step
 async def vacate(room: str) -> None:
     with Path("ledger").open("a") as ledger:

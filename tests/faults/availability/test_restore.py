@@ -252,6 +252,33 @@ class UndoTest(unittest.TestCase):
             shop.assert_not_recovering()
 
 
+class CopyTest(unittest.TestCase):
+    def test_work_is_not_copied_until_it_has_reached_its_lost_payment(self) -> None:
+        with new_shop() as shop:
+            shop.open_embedded()
+            task = shop.submit("delegated_rental", "order")
+
+            def children() -> list[str]:
+                steps = shop.get(f"/tasks/{task}/steps")["steps"]
+                pages = (shop.get(f"/tasks/{task}/steps/{it['id']}/children") for it in steps[1:])
+                return [it["id"] for page in pages for it in page["children"]]
+
+            (child,) = eventually("the child task", children)
+            shop.wait_for(child, "signal")
+            shop.shell("standfast backup backup")
+            shop.release(child, "order")
+            shop.wait_for(task, "completed")
+            with shop.stopped():
+                shop.shell(RESTORE, BACKUP="backup")
+            shop.shell(FINISH)
+            keep = f"standfast rewind {task}/main --tasks keep --yes"
+            for command in f"standfast fork {task}", keep:
+                self.assertIn("the store has lost 1 of its effects", shop.failure(command))
+            shop.release(child, "order")
+            shop.wait_for(task, "completed")
+            shop.wait_for(shop.request("POST", f"/tasks/{task}/forks", {})["id"], "completed")
+
+
 class ImportTest(unittest.TestCase):
     def test_the_new_owner_has_the_tasks_and_keys_of_the_local_user(self) -> None:
         with new_shop() as dev, new_shop() as shop:
