@@ -1,6 +1,5 @@
 //! Walks an index over partitions, past entries that are not for now.
 
-use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::Partition;
 use standfast_engine::ports::{BATCH_MAX, IndexRange};
 use standfast_engine::{Engine, EngineError};
@@ -17,12 +16,9 @@ pub(crate) async fn until_enough(
 ) -> Result<Vec<String>, EngineError> {
     let limit = enough.min(BATCH_MAX);
     let range = |partition| IndexRange {
-        index_scope: IndexScope::Partition(partition),
-        index: index.to_owned(),
-        after: String::new(),
         before: before.clone(),
         limit,
-        reverse: false,
+        ..IndexRange::first_page(partition, index)
     };
     let mut open: Vec<(usize, IndexRange)> =
         partitions.into_iter().map(|partition| (0, range(partition))).collect();
@@ -32,15 +28,11 @@ pub(crate) async fn until_enough(
         let pages = engine.store().poll_ranges(&ranges).await?;
         let mut next = Vec::new();
         for ((found, range), page) in open.into_iter().zip(pages) {
-            let last = page.last().cloned().filter(|_| page.len() == limit);
+            let rest = range.next_page(&page);
             let before = wanted.len();
             wanted.extend(page.into_iter().filter(&want));
             let found = found + wanted.len() - before;
-            if let Some(after) = last
-                && found < enough
-            {
-                next.push((found, IndexRange { after, ..range }));
-            }
+            next.extend(rest.filter(|_| found < enough).map(|rest| (found, rest)));
         }
         open = next;
     }

@@ -12,7 +12,7 @@ use standfast_domain::commit::stage::Wake;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::ids::{Partition, Queue};
 use standfast_domain::state::index::{entries, parse_ready_member, ready_index, time_key};
-use standfast_domain::state::record::{Gate, Key, Record, StepStatus};
+use standfast_domain::state::record::{Key, Record, StepStatus};
 use standfast_domain::time::{Span, Time};
 use standfast_engine::{Engine, EngineError};
 
@@ -190,20 +190,15 @@ async fn wake_for_entry(
     member: &str,
 ) -> Result<Option<Wake>, EngineError> {
     let Some((_, task, step)) = parse_ready_member(member) else { return Ok(None) };
-    let (step_key, claim_key) = (Key::Step(step.clone()), Key::Claim(step.clone()));
-    let keys = [step_key.clone(), claim_key.clone(), Key::Gate, Key::Header];
-    let mut records = engine.read(&task, &keys).await?;
-    let ended = !matches!(records.remove(&Key::Header), Some(Some(Record::Header(header)))
-        if !header.state.is_final());
-    let claimed = records.remove(&claim_key).flatten().is_some();
-    let gate = match records.remove(&Key::Gate) {
-        Some(Some(Record::Gate(gate))) => gate,
-        _ => Gate::default(),
-    };
-    let record = records.remove(&step_key).flatten();
-    let stands = record.as_ref().is_some_and(|record| {
-        entries(&task, &step_key, record).contains(&(index.to_owned(), member.to_owned()))
-    });
+    let key = Key::Step(step.clone());
+    let view = engine
+        .view(&task, &[key.clone(), Key::Claim(step.clone()), Key::Gate, Key::Header])
+        .await?;
+    let ended = !view.header().is_ok_and(|header| !header.state.is_final());
+    let claimed = view.claim(&step).is_ok_and(|claim| claim.is_some());
+    let (gate, record) = (view.gate().unwrap_or_default(), view.get(&key).ok().flatten());
+    let entry = (index.to_owned(), member.to_owned());
+    let stands = record.is_some_and(|record| entries(&task, &key, record).contains(&entry));
     if ended || claimed || !stands {
         let gone = IndexChange::remove((index, member));
         engine.change_indexes(Scope::Task(task), vec![gone]).await?;
@@ -212,16 +207,9 @@ async fn wake_for_entry(
     if !gate.holds.is_empty() {
         return Ok(None); // nothing of the task starts; the answer wakes
     }
-    let epoch = gate.epoch;
-    Ok(match record {
-        Some(Record::Step(state)) => match state.status {
-            StepStatus::Ready { queue, .. } => {
-                Some(Wake { queue, task, step, epoch, attempt: state.attempt })
-            }
-            _ => None,
-        },
-        _ => None,
-    })
+    let Some(Record::Step(state)) = record else { return Ok(None) };
+    let StepStatus::Ready { queue, .. } = &state.status else { return Ok(None) };
+    Ok(Some(Wake { queue: queue.clone(), task, step, epoch: gate.epoch, attempt: state.attempt }))
 }
 
 #[cfg(test)]

@@ -10,15 +10,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
-use standfast_domain::commit::{IndexChange, IndexScope, Scope};
+use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::ids::{Partition, Principal};
 use standfast_domain::rules::Command;
 use standfast_domain::state::index::{CLAIMS, ClaimEntry};
-use standfast_domain::state::record::{Claim, Key, Record};
-use standfast_engine::ports::{BATCH_MAX, IndexRange};
+use standfast_domain::state::record::Claim;
 use standfast_engine::{Engine, EngineError};
 
 use crate::context::{PeriodicTask, SchedulerContext};
+use crate::index_scan::until_enough;
 
 /// The longest gap between two polls that counts as observed time, in poll intervals.
 const MISSED_ROUNDS_MAX: u32 = 3;
@@ -102,7 +102,7 @@ async fn take_over(
     watched: Duration,
 ) -> Result<(), EngineError> {
     let engine = &shared.engine;
-    let claim = read_claim(engine, entry).await?;
+    let claim = engine.read_claim(&entry.task, &entry.step).await?;
     let Some(claim) = claim.filter(|claim| claim.expires_at == entry.expires_at) else {
         let member = member.to_owned();
         let gone = IndexChange::remove((CLAIMS, member));
@@ -118,47 +118,6 @@ async fn take_over(
     let done = engine.execute(&entry.task, command, Principal::system(), Vec::new()).await?;
     shared.gauges.taken_over.fetch_add(u64::from(done.changed), Ordering::Relaxed);
     Ok(())
-}
-
-async fn read_claim(engine: &Engine, entry: &ClaimEntry) -> Result<Option<Claim>, EngineError> {
-    let key = Key::Claim(entry.step.clone());
-    Ok(match engine.read(&entry.task, std::slice::from_ref(&key)).await?.remove(&key) {
-        Some(Some(Record::Claim(claim))) => Some(claim),
-        _ => None,
-    })
-}
-
-/// Lists all claims of the partitions, expired or not.
-async fn list_claims(
-    engine: &Engine,
-    partitions: Vec<Partition>,
-) -> Result<Vec<String>, EngineError> {
-    let mut open: Vec<IndexRange> = partitions
-        .into_iter()
-        .map(|partition| IndexRange {
-            index_scope: IndexScope::Partition(partition),
-            index: CLAIMS.to_owned(),
-            after: String::new(),
-            before: None,
-            limit: BATCH_MAX,
-            reverse: false,
-        })
-        .collect();
-    let mut members = Vec::new();
-    while !open.is_empty() {
-        let pages = engine.store().poll_ranges(&open).await?;
-        let mut next = Vec::new();
-        for (range, page) in open.into_iter().zip(pages) {
-            if page.len() == range.limit
-                && let Some(last) = page.last()
-            {
-                next.push(IndexRange { after: last.clone(), ..range });
-            }
-            members.extend(page);
-        }
-        open = next;
-    }
-    Ok(members)
 }
 
 /// Ends all claims at the start of an embedded process to which no worker can reconnect. Returns
@@ -179,11 +138,21 @@ async fn end_claims(engine: &Engine, is_dead: fn(&Claim) -> bool) -> Result<usiz
     let mut ended = 0;
     for member in list_claims(engine, Partition::all().collect()).await? {
         let Some(entry) = ClaimEntry::parse(&member) else { continue };
-        let Some(claim) = read_claim(engine, &entry).await?.filter(is_dead) else { continue };
+        let Some(claim) = engine.read_claim(&entry.task, &entry.step).await?.filter(is_dead) else {
+            continue;
+        };
         let step = entry.step;
         let command = Command::ExpireClaim { step, attempt: claim.attempt, proven: true };
         engine.execute(&entry.task, command, Principal::system(), Vec::new()).await?;
         ended += 1;
     }
     Ok(ended)
+}
+
+/// Lists all claims of the partitions, expired or not.
+async fn list_claims(
+    engine: &Engine,
+    partitions: Vec<Partition>,
+) -> Result<Vec<String>, EngineError> {
+    until_enough(engine, partitions, CLAIMS, None, usize::MAX, |_| true).await
 }

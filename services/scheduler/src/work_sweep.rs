@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use standfast_domain::commit::{IndexChange, IndexScope, Scope};
+use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::index::{
@@ -48,14 +48,7 @@ async fn sweep(shared: &SchedulerContext) -> Result<(), EngineError> {
 
 /// Reads the first entries of an index in each partition that is this scheduler's.
 async fn first_entries(shared: &SchedulerContext, index: &str) -> Result<Vec<String>, EngineError> {
-    let range = |partition| IndexRange {
-        index_scope: IndexScope::Partition(partition),
-        index: index.to_owned(),
-        after: String::new(),
-        before: None,
-        limit: ROUND_MAX,
-        reverse: false,
-    };
+    let range = |it| IndexRange { limit: ROUND_MAX, ..IndexRange::first_page(it, index) };
     let ranges: Vec<IndexRange> = shared.partitions().into_iter().map(range).collect();
     Ok(shared.engine.store().poll_ranges(&ranges).await?.into_iter().flatten().collect())
 }

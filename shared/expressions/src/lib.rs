@@ -138,11 +138,6 @@ pub struct References {
 }
 
 impl References {
-    /// True if one of these fields of `input` is read.
-    pub fn reads_input(&self, fields: &BTreeSet<String>) -> bool {
-        self.whole_input || !self.input_fields.is_disjoint(fields)
-    }
-
     /// Adds all that `other` refers to.
     pub fn merge(&mut self, other: &References) {
         self.steps.extend(other.steps.iter().cloned());

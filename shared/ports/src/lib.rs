@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::{Partition, Queue, TaskId};
+use standfast_domain::state::index::prefix_range;
 use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
 
@@ -75,14 +76,39 @@ pub struct IndexRange {
 impl IndexRange {
     /// Returns the largest first page of a partition's index.
     pub fn first_page(partition: Partition, index: &str) -> Self {
+        Self::of(IndexScope::Partition(partition), index)
+    }
+
+    /// Returns the largest first page of an index.
+    pub fn of(index_scope: IndexScope, index: &str) -> Self {
         Self {
-            index_scope: IndexScope::Partition(partition),
+            index_scope,
             index: index.to_owned(),
             after: String::new(),
             before: None,
             limit: BATCH_MAX,
             reverse: false,
         }
+    }
+
+    /// Returns the largest first page of the members that start with a task's ID.
+    pub fn of_task(task: &TaskId, index: &str) -> Self {
+        Self::first_page(task.partition(), index).between(prefix_range(task.as_str()))
+    }
+
+    /// Sets both bounds.
+    #[must_use]
+    pub fn between(self, (after, before): (String, String)) -> Self {
+        Self { after, before: Some(before), ..self }
+    }
+
+    /// Returns the range that follows `page`, unless that was the last one.
+    pub fn next_page(self, page: &[String]) -> Option<Self> {
+        let last = page.last().filter(|_| page.len() == self.limit)?.clone();
+        Some(match self.reverse {
+            true => Self { before: Some(last), ..self },
+            false => Self { after: last, ..self },
+        })
     }
 }
 

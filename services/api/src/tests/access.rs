@@ -3,7 +3,7 @@
 use serde_json::json;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::Principal;
-use standfast_engine::installation::tokens::Role;
+use standfast_engine::installation::tokens::{Role, TokenGrant};
 
 use super::{JSON, OWNER_TOKEN, TestApi, chain, dev_access, request};
 use crate::middleware::auth::{AuthMode, OwnerToken};
@@ -234,8 +234,8 @@ async fn of_two_first_tokens_one_is_made_and_a_revoked_one_is_none() {
     let tokens = world.api.tokens();
     let who = Principal::local();
     let (one, two) = tokio::join!(
-        tokens.create_first(Role::Admin, &who),
-        tokens.create_first(Role::Admin, &who)
+        tokens.issue_first(TokenGrant::new(who.clone(), Role::Admin)),
+        tokens.issue_first(TokenGrant::new(who.clone(), Role::Admin))
     );
     let made: Vec<_> = [one.unwrap(), two.unwrap()].into_iter().flatten().collect();
     assert_eq!(made.len(), 1);
@@ -250,7 +250,7 @@ async fn of_two_first_tokens_one_is_made_and_a_revoked_one_is_none() {
     assert_eq!(tokens.authenticate(&made[0].secret).await.unwrap(), None);
     let without_token = world.send_as_is(request("GET", "/v1/tasks", &[], "")).await;
     assert_eq!(without_token.status, 401, "revoking the last token opens nothing");
-    assert!(tokens.create_first(Role::Admin, &who).await.unwrap().is_some());
+    assert!(tokens.issue_first(TokenGrant::new(who.clone(), Role::Admin)).await.unwrap().is_some());
 }
 
 #[tokio::test]

@@ -4,9 +4,10 @@
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::Command;
 use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
-use standfast_domain::state::record::{Gate, Header, Key, Record, StopMode as Mode};
+use standfast_domain::state::record::{Gate, Header, Key, StopMode as Mode};
 use standfast_engine::EngineError;
 use standfast_engine::ports::Delivery;
+use standfast_engine::queries::records::find_meta;
 use standfast_protocol::amqp::{StopMessage, SubmitReply};
 use standfast_protocol::limits::NOTE_BYTES_MAX;
 use standfast_protocol::problem::{Fault, Problem, ProblemKind};
@@ -44,16 +45,9 @@ impl Intake {
         by: &Identity,
         task: &TaskId,
     ) -> Result<(), IntakeError> {
-        let keys = [Key::Meta, Key::Owner];
-        let mut records = self.engine.read(task, &keys).await.map_err(IntakeError::RetryLater)?;
-        let Some(Record::Meta(meta)) = records.remove(&Key::Meta).flatten() else {
-            return Err(unknown(task.as_str()));
-        };
-        let owner = match records.remove(&Key::Owner).flatten() {
-            Some(Record::Owner(given)) => given.owner,
-            _ => meta.owner.clone(),
-        };
-        let people = TaskPrincipals::of(&owner, &meta);
+        let meta = find_meta(&self.engine, task).await.map_err(IntakeError::RetryLater)?;
+        let Some(meta) = meta else { return Err(unknown(task.as_str())) };
+        let people = TaskPrincipals::of(&meta.owner, &meta);
         if by.has_task_permission(Permission::Stop, &people) {
             return Ok(());
         }

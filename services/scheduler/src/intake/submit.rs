@@ -5,7 +5,7 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::plan::Fault;
 use standfast_domain::rules::permissions::Permission;
 use standfast_domain::rules::{Command, Submission};
-use standfast_domain::state::record::{Key, Record, ResultQueue};
+use standfast_domain::state::record::ResultQueue;
 use standfast_engine::EngineError;
 use standfast_engine::commands::submission::{PlanRejection, SubmissionInput, check_size};
 use standfast_engine::commands::submitter::Submitter;
@@ -92,11 +92,8 @@ impl Intake {
 
     /// Reads where a task stands: it may have been accepted long ago.
     pub(super) async fn state(&self, task: &TaskId) -> Result<TaskState, EngineError> {
-        let header = self.engine.read(task, &[Key::Header]).await?.remove(&Key::Header);
-        Ok(match header {
-            Some(Some(Record::Header(header))) => task_state(header.state),
-            _ => TaskState::Queued,
-        })
+        let header = self.engine.read_header(task).await?;
+        Ok(header.map_or(TaskState::Queued, |header| task_state(header.state)))
     }
 
     async fn prepare(

@@ -14,6 +14,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::flow::LimitRequest;
 use crate::ids::{Principal, Queue, StepId};
 use crate::plan::StepPlan;
+use crate::rules::ClaimStep;
 use crate::rules::{
     Command, Decision, DecisionContext, Resolution, RewindTarget, StepReads, decide, guarded_keys,
     is_written_at_creation, prefetch_keys, to_resolve,
@@ -370,7 +371,7 @@ fn apply_command(
 ) -> Result<(), DecideError> {
     let before = events.len();
     apply_decision(view, command, actor, context, events)?;
-    let Command::ClaimStep { step, .. } = command else { return Ok(()) };
+    let Command::ClaimStep(ClaimStep { step, .. }) = command else { return Ok(()) };
     if !events[before..].iter().any(applies_policy) {
         return Ok(());
     }

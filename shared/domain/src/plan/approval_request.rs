@@ -50,15 +50,11 @@ pub struct ApprovalRequestPlan {
     pub expires: Option<Span>,
     #[serde(skip_serializing_if = "OnExpiry::is_default")]
     pub on_expiry: OnExpiry,
-    /// The request's description: an object with the [`DESCRIPTION_FIELDS`] that the plan sets. May
-    /// contain templates.
+    /// The request's description: those of `says`, `scope`, `evidence`, `uncertain` and
+    /// `consequences` that the plan sets. May contain templates.
     #[serde(skip_serializing_if = "is_empty")]
     pub card: Value,
 }
-
-/// The plan fields that describe a request to its approvers.
-pub const DESCRIPTION_FIELDS: [&str; 5] =
-    ["says", "scope", "evidence", "uncertain", "consequences"];
 
 /// The action when a request expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -42,7 +42,6 @@ use crate::time::{Span, Time};
 
 pub use crate::effect_class::EffectClass;
 pub use approval_request::ApprovalRequestPlan;
-pub use approval_request::DESCRIPTION_FIELDS;
 pub use approval_request::OnExpiry;
 pub use args::LiteralInput;
 pub use children::CHILDREN_MAX;

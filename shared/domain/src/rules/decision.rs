@@ -20,6 +20,13 @@ pub struct DecisionContext {
     pub jitter: bool,
 }
 
+impl DecisionContext {
+    /// Returns the context of a decision that is inspected, but not committed.
+    pub fn dry_run(now: Time, actor: Principal, changes_max: usize) -> Self {
+        Self { now, actor, changes_max, pause: None, recovered_at: None, jitter: true }
+    }
+}
+
 /// The result of deciding a command.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decision {

@@ -36,26 +36,21 @@ mod workspace;
 use std::sync::Arc;
 
 use self::approvals::standing::revoke;
-use self::attempts::claim::ClaimParams;
 use self::attempts::take;
 use self::decision::step_keys;
 use self::steps::answer::HoldAnswer;
 use self::tasks::verify;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
-use crate::ids::{HandlerName, Principal, StepId, TaskId, WorkerId};
-use crate::plan::definition::HandlerSet;
+use crate::ids::{HandlerName, Principal, StepId, TaskId};
 use crate::queries::stop_plan::StopPlanBasis;
 use crate::recovery::Restriction;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;
 use crate::state::outcome::Outcome;
-use crate::state::record::{
-    ClaimRequestId, Header, Key, NotAppliedReason, Payload, ResultQueue, StopMode,
-};
+use crate::state::record::{Header, Key, NotAppliedReason, Payload, ResultQueue, StopMode};
 use crate::state::view::{Attempt, View};
-use crate::time::Span;
 
 pub use crate::callback_urls::CallbackId;
 pub use approvals::ask::{ApprovalDecision, Verdict, approval_request_content};
@@ -64,10 +59,12 @@ pub use approvals::corrections::require_corrector;
 pub use approvals::escalate::Escalation;
 pub use approvals::forecast::steps_to_approve;
 pub use approvals::{StepReads, has_replaced_approved_output, is_guard};
+pub use attempts::claim::ClaimStep;
 pub use children::tree::TreeCommand;
 pub use children::{ChildrenCommand, EndedChild, join_output};
 pub use decision::{Decision, DecisionContext};
 pub use effects::lost::LostEffects;
+pub use effects::requests::stored_request;
 pub use effects::undo::awaited_children;
 pub use effects::{EffectReporter, Intent, holds::holds_after_end, holds::in_flight_until};
 pub use family::Family;
@@ -121,24 +118,7 @@ pub enum Command {
     /// Update a step's child tasks.
     Children { step: StepId, command: ChildrenCommand },
     /// Claim an attempt for a worker.
-    ClaimStep {
-        step: StepId,
-        /// The attempt number from the step message. `None` claims the next attempt.
-        attempt: Option<u32>,
-        worker: WorkerId,
-        /// How long the claim lasts unless renewed.
-        length: Span,
-        /// The worker's handlers. `None` skips the check.
-        handlers: Option<Arc<HandlerSet>>,
-        /// The connected builds. `None` skips the check of a call's function against them.
-        connected: Option<Arc<functions::connected::ConnectedBuilds>>,
-        /// The request's ID. A retried request returns the same claim.
-        request: Option<ClaimRequestId>,
-        /// Required if the step has limits.
-        permit: Option<Box<crate::flow::Permit>>,
-        /// Required after a recovery, if the claim is the intent of an effect.
-        lost: Option<Box<LostEffects>>,
-    },
+    ClaimStep(ClaimStep),
     /// Renew a claim.
     RenewClaim {
         at: Attempt,
@@ -429,7 +409,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         | Command::Children { step, .. } => {
             keys.extend([Key::Definition(step.clone()), Key::Step(step.clone())]);
         }
-        Command::ClaimStep { step, .. }
+        Command::ClaimStep(ClaimStep { step, .. })
         | Command::ExpireClaim { step, .. }
         | Command::StopAttempt { step, .. }
         | Command::TakeStep { step, .. } => keys.extend(step_keys(step)),
@@ -502,7 +482,7 @@ fn decide_command(
         Command::VerifyCompletion { fault, output } => verify::decide(view, fault, output, given),
         Command::AdvanceEnding { claimed } => stop::advance::decide(view, claimed, given),
         Command::Children { step, command } => children::decide(view, step, command, given),
-        Command::ClaimStep { .. } => claim_step(view, command, given),
+        Command::ClaimStep(request) => attempts::claim::claim(view, request, given),
         Command::Flow(command) => flow::decide(view, command, given),
         Command::RenewClaim { at, details, alive, cost } => {
             attempts::running::renew(view, at, details.clone(), *alive, cost.clone(), given)
@@ -560,31 +540,6 @@ fn decide_command(
         Command::Restricted { command, .. } => decide_command(view, command, given),
         Command::IndexEntriesCleared => index_entries_cleared(view),
     }
-}
-
-fn claim_step(
-    view: &View,
-    command: &Command,
-    given: &DecisionContext,
-) -> Result<Decision, DecideError> {
-    let Command::ClaimStep { step, attempt, worker, length, .. } = command else {
-        unreachable!("the caller has matched the command");
-    };
-    let Command::ClaimStep { handlers, connected, request, permit, lost, .. } = command else {
-        unreachable!("the caller has matched the command");
-    };
-    let params = ClaimParams {
-        step,
-        attempt: *attempt,
-        worker,
-        length: *length,
-        handlers: handlers.as_deref(),
-        connected: connected.as_deref(),
-        request: request.as_ref(),
-        permit: permit.as_deref(),
-        lost: lost.as_deref(),
-    };
-    attempts::claim::claim(view, &params, given)
 }
 
 fn index_entries_cleared(view: &View) -> Result<Decision, DecideError> {

@@ -244,11 +244,10 @@ pub fn parse_notice_member(member: &str) -> Option<(TaskId, TaskId)> {
     Some((TaskId::parse(parent).ok()?, TaskId::parse(child).ok()?))
 }
 
-/// Returns the exclusive bounds of a task's members, in an index whose members start with the task
-/// ID.
-pub fn task_range(task: &TaskId) -> (String, String) {
+/// Returns the exclusive bounds of the members whose first part is `prefix`.
+pub fn prefix_range(prefix: &str) -> (String, String) {
     let next = char::from(SEPARATOR.as_bytes()[0] + 1);
-    (format!("{task}{SEPARATOR}"), format!("{task}{next}"))
+    (format!("{prefix}{SEPARATOR}"), format!("{prefix}{next}"))
 }
 
 /// Parses the linked task, which is the last part, from a member of an index such as [`CHAINS`].

@@ -6,6 +6,7 @@ use standfast_domain::amounts::Amounts;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, WorkerId};
 use standfast_domain::plan::Uses;
+use standfast_domain::rules::ClaimStep;
 use standfast_domain::rules::permissions::Groups;
 use standfast_domain::rules::{
     ApprovalDecision, Command, RewindRequest, RewindTarget, Signal, TimerKind, Verdict,
@@ -312,17 +313,8 @@ impl ModelScenario {
     }
 
     fn claim(&self, next: &mut ModelState, worker: usize, message: &ModelMessage) {
-        let command = Command::ClaimStep {
-            lost: None,
-            step: message.step.clone(),
-            attempt: Some(message.attempt),
-            worker: name(worker),
-            length: CLAIM,
-            handlers: None,
-            connected: None,
-            request: None,
-            permit: None,
-        };
+        let claim = ClaimStep::new(message.step.clone(), name(worker), CLAIM);
+        let command = Command::ClaimStep(ClaimStep { attempt: Some(message.attempt), ..claim });
         if self.execute(next, worker, &command) != Ok(true) {
             return; // the message is consumed
         }

@@ -16,10 +16,9 @@ mod results;
 mod singletons;
 mod undo;
 
-use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::rules::{ChildrenCommand, Command};
-use standfast_domain::state::index::{CHILDREN, parse_step_member, task_range};
+use standfast_domain::state::index::{CHILDREN, parse_step_member};
 use standfast_domain::state::record::{
     ChildrenState, Definition, Gate, Header, JoinStatus, Key, Phase, Record,
 };
@@ -29,7 +28,7 @@ pub use self::leftovers::is_displaced;
 pub use self::results::ChildResult;
 use crate::commands::children::creation::{Creation, start_children};
 use crate::commands::children::detach::stop_or_detach_children;
-use crate::ports::{BATCH_MAX, IndexRange, Timeline};
+use crate::ports::{IndexRange, Timeline};
 use crate::{Engine, EngineError};
 
 /// The mutable state needed to advance a step's child tasks.
@@ -164,26 +163,14 @@ impl Engine {
         task: &TaskId,
         step: &StepId,
     ) -> Result<Option<ChildrenStep>, EngineError> {
-        let keys = [Key::Header, Key::Gate, Key::Step(step.clone())];
-        let mut found = self.read(task, &keys).await?;
-        let mut take = |key: &Key| found.remove(key).flatten();
-        let (header, gate) = (take(&keys[0]), take(&keys[1]));
-        let (Some(Record::Header(header)), Some(Record::Step(state))) = (header, take(&keys[2]))
+        let view = self.view(task, &[Key::Header, Key::Gate, Key::Step(step.clone())]).await?;
+        let (Ok(header), Ok(gate), Ok(Some(Record::Step(state)))) =
+            (view.header(), view.gate(), view.get(&Key::Step(step.clone())))
         else {
             return Ok(None);
         };
-        let gate = match gate {
-            Some(Record::Gate(gate)) => gate,
-            _ => Gate::default(),
-        };
-        let round = state.children_round();
-        let own = |children: Box<ChildrenState>| ChildrenStep {
-            header,
-            gate,
-            children: *children,
-            round,
-        };
-        Ok(state.children.map(own))
+        let (header, round) = (header.clone(), state.children_round());
+        Ok(state.children.clone().map(|it| ChildrenStep { header, gate, children: *it, round }))
     }
 
     /// Writes a step's output once enough of its child tasks have completed.
@@ -202,22 +189,8 @@ impl Engine {
 
     /// Lists the steps of a task that have an unfinished child task.
     pub async fn steps_with_children(&self, task: &TaskId) -> Result<Vec<StepId>, EngineError> {
-        let (mut after, before) = task_range(task);
-        let mut steps = Vec::new();
-        loop {
-            let range = IndexRange {
-                index_scope: IndexScope::Partition(task.partition()),
-                index: CHILDREN.to_owned(),
-                after: after.clone(),
-                before: Some(before.clone()),
-                limit: BATCH_MAX,
-                reverse: false,
-            };
-            let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
-            let Some(last) = page.last() else { return Ok(steps) };
-            after.clone_from(last);
-            steps.extend(page.iter().filter_map(|member| parse_step_member(member)?.1));
-        }
+        let range = IndexRange::of_task(task, CHILDREN);
+        self.read_members(vec![range], |member| parse_step_member(member)?.1).await
     }
 
     /// Makes the steps of an ending task stop waiting for their child tasks, which are then

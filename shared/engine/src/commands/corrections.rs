@@ -19,15 +19,7 @@ pub(super) async fn authorize_correction(
     base: &TaskRecords,
     step: &StepId,
 ) -> Result<(), EngineError> {
-    let (now, actor) = (engine.now().await?, caller.principal.clone());
-    let given = DecisionContext {
-        now,
-        actor,
-        changes_max: 0,
-        pause: None,
-        recovered_at: None,
-        jitter: true,
-    };
+    let given = DecisionContext::dry_run(engine.now().await?, caller.principal.clone(), 0);
     let mut pending: Vec<(TaskId, Option<StepId>)> = vec![(base.task.clone(), Some(step.clone()))];
     while let Some((task, step)) = pending.pop() {
         let check = |view: &View| {

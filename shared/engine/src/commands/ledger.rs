@@ -7,12 +7,12 @@ use standfast_domain::commit::{Commit, Guard, IndexChange, Scope};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::evolve::release_entries;
-use standfast_domain::state::index::{SEPARATOR, task_range};
+use standfast_domain::state::index::SEPARATOR;
 use standfast_domain::state::ledger::{HELD_ENTRIES, LedgerId};
-use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::record::Record;
 use standfast_domain::state::view::View;
 
-use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, StoreError};
+use crate::ports::{IndexRange, StoreError};
 use crate::{Engine, EngineError, retry_on_conflict};
 
 /// The number of entries that one commit releases. Each has up to three records.
@@ -21,11 +21,9 @@ const RELEASED_MAX: usize = 50;
 impl Engine {
     /// Removes a deleted task from the ledger entries that it holds.
     pub(crate) async fn release_entries(&self, task: &TaskId) -> Result<(), EngineError> {
-        let (after, before) = task_range(task);
-        let all = IndexRange::first_page(task.partition(), HELD_ENTRIES);
-        let range = [IndexRange { after, before: Some(before), limit: RELEASED_MAX, ..all }];
+        let range = IndexRange { limit: RELEASED_MAX, ..IndexRange::of_task(task, HELD_ENTRIES) };
         loop {
-            let page = self.store().read_ranges(&range).await?.concat();
+            let page = self.read_page(&range).await?;
             let is_last = page.len() < RELEASED_MAX;
             // A task ID that was used twice can have entries in two ledgers.
             let mut ledgers: BTreeMap<TaskId, (Vec<LedgerId>, Vec<IndexChange>)> = BTreeMap::new();
@@ -64,7 +62,7 @@ impl Engine {
                     Err(DecideError::Rejected(rejection)) => return Err(rejection.into()),
                     Err(DecideError::MissingRecords(keys)) => {
                         view.rollback(savepoint);
-                        self.load_versioned(&mut view, keys).await?;
+                        self.load_missing(&mut view, keys).await?;
                     }
                 }
             }
@@ -80,26 +78,6 @@ impl Engine {
             Ok(self.commit_raw(commit).await?.then_some(()))
         })
         .await
-    }
-
-    /// Loads records into a view, with the versions that a commit has to guard.
-    async fn load_versioned(&self, view: &mut View, keys: Vec<Key>) -> Result<(), EngineError> {
-        let parts = keys.chunk_by(|one, other| one.other_task() == other.other_task());
-        let loads = Vec::from_iter(parts.flat_map(|keys| keys.chunks(BATCH_MAX)).map(|keys| {
-            let owner = keys[0].other_task().unwrap_or(view.task());
-            LoadRequest {
-                scope: Scope::Task(owner.clone()),
-                fields: keys.iter().map(Key::field).collect(),
-            }
-        }));
-        let loaded = self.store().load(&loads).await?.1.into_iter().flatten();
-        for (key, stored) in keys.into_iter().zip(loaded) {
-            let record = stored.as_ref().map(|stored| Record::decode(&key, &stored.bytes));
-            let record =
-                record.transpose().map_err(|error| StoreError::Corrupt(error.to_string()))?;
-            view.load(key, record, stored.map(|stored| stored.version));
-        }
-        Ok(())
     }
 }
 

@@ -13,10 +13,10 @@ mod retention;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::rules::lineage::LineageCommand;
 use standfast_domain::rules::{Command, TreeCommand};
-use standfast_domain::state::index::{parse_linked_task, task_range};
-use standfast_domain::state::record::{Header, Key, Record, StopMode};
+use standfast_domain::state::index::parse_linked_task;
+use standfast_domain::state::record::StopMode;
 
-use crate::ports::{BATCH_MAX, IndexRange};
+use crate::ports::IndexRange;
 use crate::{Engine, EngineError};
 
 impl Engine {
@@ -51,11 +51,10 @@ impl Engine {
         task: &TaskId,
         cursor: Option<String>,
     ) -> Result<(Vec<TaskId>, Option<String>), EngineError> {
-        let (start, before) = task_range(task);
-        let all = IndexRange::first_page(task.partition(), index);
-        let range = IndexRange { after: cursor.unwrap_or(start), before: Some(before), ..all };
-        let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
-        let next = page.last().filter(|_| page.len() == BATCH_MAX).cloned();
+        let mut range = IndexRange::of_task(task, index);
+        range.after = cursor.unwrap_or(range.after);
+        let page = self.read_page(&range).await?;
+        let next = range.next_page(&page).map(|next| next.after);
         Ok((page.iter().filter_map(|member| parse_linked_task(member)).collect(), next))
     }
 
@@ -64,20 +63,6 @@ impl Engine {
         index: &str,
         task: &TaskId,
     ) -> Result<Vec<TaskId>, EngineError> {
-        let (mut all, mut cursor) = self.linked_tasks(index, task, None).await?;
-        while cursor.is_some() {
-            let (page, next) = self.linked_tasks(index, task, cursor).await?;
-            all.extend(page);
-            cursor = next;
-        }
-        Ok(all)
-    }
-
-    /// Reads the header of a task, without checking permissions.
-    pub async fn read_header(&self, task: &TaskId) -> Result<Option<Header>, EngineError> {
-        Ok(match self.read(task, &[Key::Header]).await?.into_values().flatten().next() {
-            Some(Record::Header(header)) => Some(header),
-            _ => None,
-        })
+        self.read_members(vec![IndexRange::of_task(task, index)], parse_linked_task).await
     }
 }

@@ -16,7 +16,7 @@ use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::time::Time;
 
 use crate::blobs::{BlobError, BlobStore};
-use crate::ports::{BATCH_MAX, StoreError};
+use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
 /// Child tasks that are deleted concurrently: each takes several round trips.
@@ -146,28 +146,5 @@ impl TaskRemover<'_> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }
-    }
-}
-
-impl Engine {
-    /// Lists every task that a task's steps have started, in any round, including detached ones.
-    /// The task's header may already be deleted.
-    #[boxed]
-    pub async fn all_child_tasks(&self, task: &TaskId) -> Result<Vec<TaskId>, EngineError> {
-        let mut tasks = Vec::new();
-        for chunk in 0.. {
-            let order = self.read(task, &[Key::Order(chunk)]).await?;
-            let Some(Record::Names(names)) = order.into_values().flatten().next() else { break };
-            let keys: Vec<Key> = names.into_iter().map(Key::Step).collect();
-            for (key, record) in self.read(task, &keys).await? {
-                let (Key::Step(step), Some(Record::Step(state))) = (key, record) else { continue };
-                let total = state.children.map_or(0, |children| children.places());
-                for from in (0..total).step_by(BATCH_MAX) {
-                    let places = from..total.min(from + BATCH_MAX as u32);
-                    tasks.extend(self.tasks_ever_started(task, &step, places).await?);
-                }
-            }
-        }
-        Ok(tasks)
     }
 }

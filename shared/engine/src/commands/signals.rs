@@ -3,7 +3,6 @@
 use async_recursion::async_recursion as boxed;
 use futures::StreamExt;
 use serde_json::Value;
-use standfast_domain::commit::IndexScope;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Partition, TaskId};
 use standfast_domain::json::VALUE_BYTES_MAX;
@@ -11,11 +10,11 @@ use standfast_domain::plan::Fault;
 use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
 use standfast_domain::rules::{Command, Signal};
 use standfast_domain::state::hold::SignalName;
-use standfast_domain::state::index::{SEPARATOR, SIGNALS, parse_signal_member, signal_prefix};
-use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::index::{SIGNALS, parse_signal_member, prefix_range, signal_prefix};
+use standfast_domain::state::record::Key;
 use standfast_expressions::json_bytes;
 
-use crate::ports::{BATCH_MAX, IndexRange};
+use crate::ports::IndexRange;
 use crate::queries::records::find_task;
 use crate::{Engine, EngineError};
 
@@ -118,15 +117,11 @@ impl Engine {
         new: &NewSignal,
     ) -> Result<Vec<TaskId>, EngineError> {
         let mut taken = Vec::new();
-        let mut tasks = Vec::new();
         let waiting = self.tasks_waiting_for(&new.signal).await?;
-        let headers = Vec::from_iter(waiting.into_iter().map(|task| (task, Key::Header)));
         // The same key means something else in another tenant, even to a caller who sees both.
         let tenant = by.tenant().map(|it| it.id());
-        for (header, (task, _)) in self.read_each(&headers).await?.into_iter().zip(headers) {
-            let is_own = matches!(header, Some(Record::Header(it)) if it.tenant_budget == tenant);
-            tasks.extend(is_own.then_some(task));
-        }
+        let own = self.tasks_where(waiting, |header| header.tenant_budget == tenant).await?;
+        let tasks = Vec::from_iter(own.into_iter().map(|(task, _)| task));
         let send = |task| async move { (self.send_signal(by, &task, new, false).await, task) };
         let at_once = CONCURRENT_BYTES_MAX.div_ceil(json_bytes(&new.payload));
         let mut sent =
@@ -146,20 +141,10 @@ impl Engine {
         &self,
         signal: &SignalName,
     ) -> Result<Vec<TaskId>, EngineError> {
-        let prefix = format!("{}{SEPARATOR}", signal_prefix(signal));
-        let after_all =
-            format!("{}{}", signal_prefix(signal), char::from(SEPARATOR.as_bytes()[0] + 1));
-        let range = |partition| IndexRange {
-            index_scope: IndexScope::Partition(partition),
-            index: SIGNALS.to_owned(),
-            after: prefix.clone(),
-            before: Some(after_all.clone()),
-            limit: BATCH_MAX,
-            reverse: false,
-        };
-        let ranges: Vec<IndexRange> = Partition::all().map(range).collect();
-        let mut tasks = Vec::new();
-        self.visit_ranges(ranges, |member| tasks.extend(parse_signal_member(member))).await?;
+        let bounds = prefix_range(&signal_prefix(signal));
+        let range = |it| IndexRange::first_page(it, SIGNALS).between(bounds.clone());
+        let mut tasks =
+            self.read_members(Partition::all().map(range).collect(), parse_signal_member).await?;
         tasks.sort();
         tasks.dedup();
         Ok(tasks)

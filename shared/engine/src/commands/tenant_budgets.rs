@@ -10,7 +10,7 @@ use standfast_domain::plan::tenant_budget::{BudgetPeriod, BudgetTerms};
 use standfast_domain::rules::{Command, TimerKind, TreeCommand};
 use standfast_domain::state::index::{TIMERS, TimerEntry};
 use standfast_domain::state::lease::LeaseState;
-use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::time::Time;
 
 use crate::runtime::versioned;
@@ -71,14 +71,12 @@ impl Engine {
 
     async fn release_tasks_of(&self, id: &TaskId) -> Result<(), EngineError> {
         let held = self.held_tasks(&[id.partition()]).await?;
-        let held = Vec::from_iter(held.into_iter().map(|task| (task, Key::Header)));
-        for (header, (task, _)) in self.read_each(&held).await?.into_iter().zip(held) {
-            if matches!(header, Some(Record::Header(it)) if it.tenant_budget.as_ref() == Some(id)) {
-                let command = Command::Tree(TreeCommand::FollowTenantBudget);
-                match self.execute(&task, command, Principal::system(), Vec::new()).await {
-                    Err(error) if !error.is_not_found() => return Err(error),
-                    Ok(_) | Err(_) => {}
-                }
+        let is_own = |header: &Header| header.tenant_budget.as_ref() == Some(id);
+        for (task, _) in self.tasks_where(Vec::from_iter(held), is_own).await? {
+            let command = Command::Tree(TreeCommand::FollowTenantBudget);
+            match self.execute(&task, command, Principal::system(), Vec::new()).await {
+                Err(error) if !error.is_not_found() => return Err(error),
+                Ok(_) | Err(_) => {}
             }
         }
         Ok(())

@@ -17,13 +17,13 @@ use std::sync::Arc;
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::amounts::Amounts;
-use standfast_domain::commit::IndexScope;
 use standfast_domain::commit::batch::claim_keys;
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::flow::{LimitKind, Permit, PermitRequest};
 use standfast_domain::ids::{HandlerName, Meter, Partition, Principal, StepId, TaskId, WorkerId};
 use standfast_domain::plan::LiteralInput;
 use standfast_domain::plan::definition::HandlerSet;
+use standfast_domain::rules::ClaimStep;
 use standfast_domain::rules::Command;
 use standfast_domain::rules::RecoveryCommand;
 use standfast_domain::rules::leases::headroom::{self, Headroom};
@@ -32,7 +32,7 @@ use standfast_domain::state::index::{
     CLAIM_REQUESTS, claim_request_range, parse_claim_request_member,
 };
 use standfast_domain::state::outcome::Artifact;
-use standfast_domain::state::record::{Claim, ClaimRequestId, Key, Record, WorkspaceHead};
+use standfast_domain::state::record::{Claim, ClaimRequestId, Key, WorkspaceHead};
 use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::{Span, Time};
 
@@ -276,19 +276,16 @@ impl ClaimService {
             true => Some(self.registry.connected_builds().await?),
             false => None,
         };
-        let command = Command::ClaimStep {
+        let claim = ClaimStep {
             permit,
             connected,
-            step: request.step.clone(),
             attempt: request.attempt,
-            worker: request.worker.clone(),
-            length: request.length,
             handlers: request.handlers.clone(),
             request: request.request.clone(),
-            lost: None,
+            ..ClaimStep::new(request.step.clone(), request.worker.clone(), request.length)
         };
-        let again = self.engine.core.recovery.has_lost_work().then(|| command.clone());
-        match (self.execute_claim(request, command).await, again) {
+        let again = self.engine.core.recovery.has_lost_work().then(|| claim.clone());
+        match (self.execute_claim(request, Command::ClaimStep(claim)).await, again) {
             (Err(EngineError::Refused(CommandRejection::LostEffectsRequired(_))), Some(again)) => {
                 self.claim_after_recovery(request, again).await
             }
@@ -313,27 +310,19 @@ impl ClaimService {
         &self,
         request: &ClaimRequestId,
     ) -> Result<Option<(TaskId, StepId)>, EngineError> {
-        let (after, before) = claim_request_range(&request.id);
-        let ranges: Vec<IndexRange> = Partition::all()
-            .map(|partition| IndexRange {
-                index_scope: IndexScope::Partition(partition),
-                index: CLAIM_REQUESTS.to_owned(),
-                after: after.clone(),
-                before: Some(before.clone()),
-                limit: 1,
-                reverse: false,
-            })
-            .collect();
+        let range = |partition| IndexRange {
+            limit: 1,
+            ..IndexRange::first_page(partition, CLAIM_REQUESTS)
+                .between(claim_request_range(&request.id))
+        };
+        let ranges = Vec::from_iter(Partition::all().map(range));
         let pages = self.engine.store().read_ranges(&ranges).await?;
         for member in pages.iter().flatten() {
             let Some((task, step)) = parse_claim_request_member(member, &request.id) else {
                 continue;
             };
-            let key = Key::Claim(step.clone());
-            let found = self.engine.read(&task, std::slice::from_ref(&key)).await?.remove(&key);
-            if let Some(Some(Record::Claim(claim))) = found
-                && claim.request.as_ref() == Some(request)
-            {
+            let claim = self.engine.read_claim(&task, &step).await?;
+            if claim.is_some_and(|claim| claim.request.as_ref() == Some(request)) {
                 return Ok(Some((task, step)));
             }
         }

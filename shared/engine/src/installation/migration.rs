@@ -211,14 +211,6 @@ async fn members(
     partition: Partition,
     indexes: Vec<String>,
 ) -> Result<BTreeSet<String>, EngineError> {
-    let mut ranges = Vec::from_iter(indexes.iter().map(|it| IndexRange::first_page(partition, it)));
-    let mut members = BTreeSet::new();
-    loop {
-        let pages = engine.store().read_ranges(&ranges).await?;
-        let full = pages.iter().filter(|page| page.len() == BATCH_MAX);
-        let after = full.filter_map(|page| page.last()).min().cloned();
-        members.extend(pages.into_iter().flatten());
-        let Some(after) = after else { return Ok(members) };
-        ranges.iter_mut().for_each(|range| range.after.clone_from(&after));
-    }
+    let ranges = Vec::from_iter(indexes.iter().map(|it| IndexRange::first_page(partition, it)));
+    Ok(BTreeSet::from_iter(engine.read_members(ranges, |member| Some(member.to_owned())).await?))
 }

@@ -4,7 +4,7 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{IndexChange, IndexScope};
 use standfast_domain::time::Time;
 
-use crate::ports::{BATCH_MAX, IndexRange};
+use crate::ports::IndexRange;
 use crate::{Engine, EngineError};
 
 const INDEX: &str = "schedulers";
@@ -29,15 +29,7 @@ pub fn change(member: String, add: bool) -> IndexChange {
 /// Reads the entries, including expired ones.
 #[boxed]
 pub async fn entries(engine: &Engine) -> Result<Vec<String>, EngineError> {
-    let range = IndexRange {
-        index_scope: IndexScope::Installation,
-        index: INDEX.to_owned(),
-        after: String::new(),
-        before: None,
-        limit: BATCH_MAX,
-        reverse: false,
-    };
-    Ok(engine.store().read_ranges(&[range]).await?.pop().unwrap_or_default())
+    engine.read_page(&IndexRange::of(IndexScope::Installation, INDEX)).await
 }
 
 /// Counts the online schedulers.

@@ -144,16 +144,6 @@ impl TokenService {
 
     /// Creates a token unless an unrevoked one exists. Only one of several concurrent callers
     /// succeeds.
-    pub async fn create_first(
-        &self,
-        role: Role,
-        principal: &Principal,
-    ) -> Result<Option<IssuedToken>, EngineError> {
-        let label = "first token".to_owned();
-        self.issue_first(TokenGrant { label, ..TokenGrant::new(principal.clone(), role) }).await
-    }
-
-    /// Like [`TokenService::create_first`], with a full grant.
     #[boxed]
     pub async fn issue_first(&self, grant: TokenGrant) -> Result<Option<IssuedToken>, EngineError> {
         let secret = self.secret();

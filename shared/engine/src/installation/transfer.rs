@@ -181,25 +181,15 @@ async fn copy_index(
     (index_scope, index): &(IndexScope, String),
     add: bool,
 ) -> Result<(), TransferError> {
-    let scope = Scope::from(*index_scope);
-    let mut range = IndexRange {
-        index_scope: *index_scope,
-        index: index.clone(),
-        after: String::new(),
-        before: None,
-        limit: BATCH_MAX,
-        reverse: false,
-    };
-    loop {
+    let mut next = Some(IndexRange::of(*index_scope, index));
+    while let Some(range) = next {
         let page = source.read_ranges(std::slice::from_ref(&range)).await?.concat();
-        let Some(last) = page.last() else { return Ok(()) };
-        let is_last = page.len() < BATCH_MAX;
-        range.after.clone_from(last);
-        let change = |member| IndexChange { index: index.clone(), member, add };
-        let commit = Commit::new(MARKER_VERSION, scope.clone());
-        target.commit(&[commit.change_indexes(page.into_iter().map(change))]).await?;
-        if is_last {
-            return Ok(());
+        next = range.next_page(&page);
+        if !page.is_empty() {
+            let change = |member| IndexChange { index: index.clone(), member, add };
+            let commit = Commit::new(MARKER_VERSION, Scope::from(*index_scope));
+            target.commit(&[commit.change_indexes(page.into_iter().map(change))]).await?;
         }
     }
+    Ok(())
 }

@@ -216,13 +216,8 @@ async fn list(
             reverse: true,
             ..IndexRange::first_page(partition, &index)
         };
-        members.extend(
-            engine
-                .store()
-                .read_ranges(&Vec::from_iter(Partition::all().map(range)))
-                .await?
-                .concat(),
-        );
+        let ranges = Vec::from_iter(Partition::all().map(range));
+        members.extend(engine.store().read_ranges(&ranges).await?.concat());
     }
     members.sort_by(|a, b| b.cmp(a));
     let next = (members.len() > limit).then(|| members[limit - 1].clone());

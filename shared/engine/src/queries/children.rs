@@ -58,14 +58,7 @@ async fn headers(
     engine: &Engine,
     tasks: impl Iterator<Item = TaskId>,
 ) -> Result<Vec<Option<Header>>, EngineError> {
-    let wants: Vec<(TaskId, Key)> = tasks.map(|task| (task, Key::Header)).collect();
-    let found = engine.read_each(&wants).await?.into_iter();
-    Ok(found
-        .map(|record| match record {
-            Some(Record::Header(header)) => Some(header),
-            _ => None,
-        })
-        .collect())
+    Ok(engine.read_headers(tasks.collect()).await?.into_iter().map(|(_, header)| header).collect())
 }
 
 /// Adds the descendants that need attention to a summary.

@@ -3,26 +3,23 @@
 //! The header and each step count their side effects, so only records that exist are read.
 
 mod generations;
-mod undone;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::StepId;
-use standfast_domain::rules::{hold_digest, in_flight_until};
+use standfast_domain::rules::{hold_digest, in_flight_until, stored_request};
 use standfast_domain::state::record::{
-    Definition, Effect, EffectStatus, Effects, Key, Payload, Record, StepStatus,
+    Effect, EffectStatus, Effects, Key, Payload, Record, StepStatus,
 };
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
 use crate::ports::BATCH_MAX;
 use crate::queries::effects::generations::Generations;
-use crate::queries::effects::undone::undo_times;
 use crate::queries::records::{TaskRecords, read_definition, read_task_records};
-use crate::{Engine, EngineError, RequestError};
+use crate::{Engine, RequestError};
 
 /// Chunks of step IDs read at a time. Dynamically added steps produce small chunks.
 const CHUNKS_PER_READ: u32 = 16;
@@ -35,12 +32,6 @@ const NAMES_PER_PAGE_MAX: usize = 4_000;
 
 /// Bytes of requests and receipts after which a page ends.
 const BYTES_PER_PAGE_MAX: usize = 4 * 1024 * 1024;
-
-/// Inputs read at a time in the search for a side effect's request, newest first.
-const INPUTS_PER_READ: usize = 8;
-
-/// Rounds searched for the request of a side effect.
-const ROUNDS_SEARCHED_MAX: usize = 256;
 
 /// Pending side effects, and confirmed ones, that an explanation includes.
 const EXPLAINED_MAX: usize = 200;
@@ -188,9 +179,14 @@ async fn mark_undone(
     base: &TaskRecords,
     effects: &mut [RecordedEffect],
 ) -> Result<(), RequestError> {
-    let named = Vec::from_iter(effects.iter().map(|it| (&it.source.step, &*it.name, &it.effect)));
-    let times = undo_times(engine, base, &named).await?;
-    effects.iter_mut().zip(times).for_each(|(effect, at)| effect.undone_at = at);
+    if base.header.undos == 0 || effects.is_empty() {
+        return Ok(());
+    }
+    let times = engine.query(&base.task, View::undo_times).await?;
+    for it in effects.iter_mut().filter(|it| it.effect.is_confirmed()) {
+        let key = (it.source.step.clone(), it.name.clone(), it.effect.generation);
+        it.undone_at = times.get(&key).copied();
+    }
     Ok(())
 }
 
@@ -332,52 +328,12 @@ async fn read_payloads(
     let receipt = take(receipt);
     let request = match stored {
         Some(stored) => take(Some(stored)),
-        None => input(engine, base, step, effect.sent_sha256()).await?.map(Payload::Inline),
+        None => {
+            let find = |view: &View| stored_request(view, None, step, name, effect.sent_sha256());
+            engine.query(&base.task, find).await?.map(Payload::Inline)
+        }
     };
     Ok(EffectPayloads { request, receipt })
-}
-
-/// Finds the input with the request's digest. Since then, the step may have got another input from
-/// a later round, an operator or a new definition.
-async fn input(
-    engine: &Engine,
-    base: &TaskRecords,
-    step: &StepId,
-    sha256: &str,
-) -> Result<Option<serde_json::Value>, RequestError> {
-    let find = |view: &View| {
-        view.require_steps([step])?;
-        let (definition, state) = (view.definition(step)?, view.step(step)?);
-        let request = |definition: &Definition, input: &serde_json::Value| {
-            let request = definition.request(input);
-            (digest_hex(&request) == sha256).then(|| request.into_owned())
-        };
-        if let found @ Some(_) = request(definition, &definition.plan.with) {
-            return Ok(found);
-        }
-        let rounds = (1..=state.round).rev().take(ROUNDS_SEARCHED_MAX);
-        let given = (0..=state.last_modified_input()).rev();
-        let keys: Vec<Key> = rounds
-            .map(|round| Key::Resolution(step.clone(), round))
-            .chain(given.map(|number| Key::ModifiedInput(step.clone(), number)))
-            .collect();
-        for keys in keys.chunks(INPUTS_PER_READ) {
-            view.require(keys.iter().cloned())?;
-            let found = keys.iter().find_map(|key| match view.get(key) {
-                Ok(Some(Record::Value(input))) => request(definition, input),
-                _ => None,
-            });
-            if found.is_some() {
-                return Ok(found);
-            }
-        }
-        let mut former = view.former_versions(step)?.into_iter().map(|it| &it.definition);
-        Ok(former.find_map(|it| request(it, &it.plan.with)))
-    };
-    match engine.query(&base.task, find).await {
-        Err(EngineError::Refused(_)) => Ok(None), // the task was removed meanwhile
-        found => Ok(found?),
-    }
 }
 
 #[cfg(test)]

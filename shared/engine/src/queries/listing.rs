@@ -231,12 +231,11 @@ async fn read_next_members(
     each: usize,
 ) -> Result<(Vec<String>, Option<String>), RequestError> {
     let of = |index: &String, partition| IndexRange {
-        index_scope: IndexScope::Partition(partition),
-        index: index.clone(),
         after: filter.created_after.map(time_key).unwrap_or_default(),
         before: walk.before.clone(),
         limit: each,
         reverse: true,
+        ..IndexRange::first_page(partition, index)
     };
     let all = walk.indexes.iter().flat_map(|index| Partition::all().map(move |p| of(index, p)));
     let mut pages = Vec::new();

@@ -11,7 +11,7 @@ use standfast_domain::plan::sensitive::DeclaredNames;
 use standfast_domain::queries::sensitive::{
     PastFailure, declared_input, has_declared_step, sensitive_data,
 };
-use standfast_domain::state::index::{SENSITIVE, parse_linked_task, task_range};
+use standfast_domain::state::index::{SENSITIVE, parse_linked_task};
 use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::state::view::View;
 
@@ -162,11 +162,7 @@ impl Engine {
 
     /// Returns the tasks of these jobs that have a sensitive step, and their ancestors.
     async fn marked_tasks(&self, jobs: &BTreeSet<TaskId>) -> Result<BTreeSet<TaskId>, EngineError> {
-        let ranges = Vec::from_iter(jobs.iter().map(|job| {
-            let (after, before) = task_range(job);
-            let all = IndexRange::first_page(job.partition(), SENSITIVE);
-            IndexRange { after, before: Some(before), ..all }
-        }));
+        let ranges = Vec::from_iter(jobs.iter().map(|job| IndexRange::of_task(job, SENSITIVE)));
         let mut marked = BTreeSet::new();
         for ranges in ranges.chunks(BATCH_MAX) {
             self.visit_ranges(ranges.to_vec(), |it| marked.extend(parse_linked_task(it))).await?;

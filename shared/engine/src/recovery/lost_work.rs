@@ -12,8 +12,8 @@ use standfast_domain::recovery::{
     IntentId, LogEntry, LoggedEffect, Restriction, StorePause, outcomes, without_undo,
 };
 use standfast_domain::rules::{Command, EffectReporter, LostEffects};
-use standfast_domain::state::index::{SEPARATOR, task_range};
-use standfast_domain::state::record::{Effect, Key, NotAppliedReason, Payload, Record, StopMode};
+use standfast_domain::state::index::SEPARATOR;
+use standfast_domain::state::record::{Effect, Key, NotAppliedReason, Payload, StopMode};
 use standfast_domain::state::view::View;
 use standfast_domain::time::{Span, Time};
 
@@ -261,22 +261,11 @@ impl Engine {
         index: &str,
         task: Option<&TaskId>,
     ) -> Result<Vec<String>, EngineError> {
-        let ranges = match task.map(|it| (it.partition(), task_range(it))) {
-            Some((partition, (after, before))) => {
-                vec![IndexRange {
-                    after,
-                    before: Some(before),
-                    ..IndexRange::first_page(partition, index)
-                }]
-            }
+        let ranges = match task {
+            Some(task) => vec![IndexRange::of_task(task, index)],
             None => Partition::all().map(|it| IndexRange::first_page(it, index)).collect(),
         };
-        let mut found = Vec::new();
-        self.visit_ranges(ranges, |it| {
-            found.extend(it.split_once(SEPARATOR).map(|it| it.1.to_owned()))
-        })
-        .await?;
-        Ok(found)
+        self.read_members(ranges, |it| Some(it.split_once(SEPARATOR)?.1.to_owned())).await
     }
 
     /// Lists the logged effects of a job, or of all jobs, that the store has no record of.
@@ -392,13 +381,9 @@ impl Engine {
             own.receipt = self.read_receipt(own.receipt.as_ref()).await?;
         }
         let tasks = BTreeSet::from_iter(effects.iter().map(|it| it.id.task.clone()));
-        let headers = self
-            .read_each(&Vec::from_iter(tasks.iter().map(|it| (it.clone(), Key::Header))))
-            .await?;
-        let open = tasks.into_iter().zip(headers).filter_map(|(task, header)| {
-            matches!(header, Some(Record::Header(it)) if !it.state.is_final()).then_some(task)
-        });
-        Ok(LostEffects { effects, open_tasks: open.collect(), recovered_at })
+        let open = self.tasks_where(Vec::from_iter(tasks), |it| !it.state.is_final()).await?;
+        let open_tasks = open.into_iter().map(|(task, _)| task).collect();
+        Ok(LostEffects { effects, open_tasks, recovered_at })
     }
 
     /// Removes the lost effects whose place a step's effect has taken since `timeline` was read.

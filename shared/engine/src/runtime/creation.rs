@@ -83,14 +83,8 @@ async fn plan_records(
 ) -> Result<Vec<(Key, Record)>, EngineError> {
     let mut view = View::new(task.clone());
     view.load(Key::Header, None, None);
-    let given = DecisionContext {
-        now: engine.now().await?,
-        actor: submission.submitted_by.clone(),
-        changes_max: BATCH_MAX,
-        pause: None,
-        recovered_at: None,
-        jitter: true,
-    };
+    let given =
+        DecisionContext::dry_run(engine.now().await?, submission.submitted_by.clone(), BATCH_MAX);
     // Whether a child's ancestors are open is checked later, when it is created.
     let submission = Submission { parent: None, ..submission.clone() };
     let command = Command::Submit(Box::new(submission));

@@ -1,7 +1,5 @@
 //! Expressions and templates as plans have them: what they give, and the fault they end in.
 
-use std::collections::BTreeSet;
-
 use serde_json::{Value, json};
 use standfast_expressions::{ArtifactValues, EvaluationContext, Expression, StepValues, resolve};
 
@@ -250,7 +248,6 @@ fn an_effect_is_read_only_where_there_is_one() {
 
 #[test]
 fn of_the_input_only_the_fields_count_that_are_read() {
-    let region = BTreeSet::from(["region".to_owned()]);
     for (text, reads) in [
         ("input.region == 'eu'", true),
         ("has(input.region)", true),
@@ -261,7 +258,8 @@ fn of_the_input_only_the_fields_count_that_are_read() {
         ("input.size() > 0", true),
     ] {
         let expression = Expression::parse(text).expect(text);
-        assert_eq!(expression.references().reads_input(&region), reads, "{text}");
+        let found = expression.references();
+        assert_eq!(found.whole_input || found.input_fields.contains("region"), reads, "{text}");
     }
 }
 

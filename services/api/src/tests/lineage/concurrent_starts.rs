@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use standfast_domain::ids::{Principal, StepId, WorkerId};
 use standfast_domain::plan::EffectClass;
+use standfast_domain::rules::ClaimStep;
 use standfast_domain::rules::{Command, Intent, TimerKind};
 use standfast_domain::state::record::{ClaimRequestId, Key};
 use standfast_domain::state::view::Attempt;
@@ -47,19 +48,9 @@ impl Function {
     async fn commit_claim(&self, claim: &StepClaimRequest) {
         let StepClaimRequest { step, attempt, worker, length, handlers, request, .. } =
             claim.clone();
-        let (permit, connected) = (None, None);
-        self.commit_only(Command::ClaimStep {
-            lost: None,
-            step,
-            attempt,
-            worker,
-            length,
-            handlers,
-            request,
-            permit,
-            connected,
-        })
-        .await;
+        let claim =
+            ClaimStep { attempt, handlers, request, ..ClaimStep::new(step, worker, length) };
+        self.commit_only(Command::ClaimStep(claim)).await;
     }
 
     async fn commit_intent(&self, claim: &Value, class: EffectClass, window: Span) {

@@ -3,6 +3,7 @@
 use standfast_domain::amounts::Amounts;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::StepId;
+use standfast_domain::rules::ClaimStep;
 use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
 use standfast_domain::state::hold::Answer;
 use standfast_domain::state::outcome::{Failure, FailureClass, Outcome, Payload, Success};
@@ -47,17 +48,7 @@ impl IntakeFixture {
     async fn attempt(&self, attempt: u32, outcome: Outcome) {
         let (worker, length) = (WorkerId::new("w").unwrap(), Span::from_secs(60));
         let at = Attempt { step: step(), attempt, epoch: 1, worker: worker.clone() };
-        let claim = Command::ClaimStep {
-            lost: None,
-            step: step(),
-            attempt: None,
-            worker,
-            length,
-            handlers: None,
-            connected: None,
-            request: None,
-            permit: None,
-        };
+        let claim = Command::ClaimStep(ClaimStep::new(step(), worker, length));
         self.execute(claim).await.unwrap();
         let (outcome, added, cost) = (Box::new(outcome), Vec::new(), Amounts::default());
         self.execute(Command::CompleteAttempt { at, outcome, added, cost }).await.unwrap();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::ids::{Principal, Queue, StepId, WorkerId};
 use crate::plan::definition::HandlerSet;
+use crate::rules::ClaimStep;
 use crate::rules::Command;
 use crate::state::record::ClaimRequestId;
 use crate::time::Span;
@@ -27,16 +28,11 @@ pub struct ChainedClaim {
 impl ChainedClaim {
     /// Returns the command that claims a step for the worker.
     pub fn claim(&self, step: StepId, attempt: u32) -> Command {
-        Command::ClaimStep {
-            step,
+        Command::ClaimStep(ClaimStep {
             attempt: Some(attempt),
-            worker: self.worker.clone(),
-            length: self.length,
             handlers: Some(self.handlers.clone()),
             request: self.request.clone(),
-            connected: None,
-            permit: None,
-            lost: None,
-        }
+            ..ClaimStep::new(step, self.worker.clone(), self.length)
+        })
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn dependent_keys<'v>(
 /// claim response. A step with many needs reads its artifacts separately.
 pub fn input_keys<'v>(view: &'v View, command: &Command) -> impl Iterator<Item = Key> + use<'v> {
     let step = match command {
-        Command::ClaimStep { step, .. } => Some(step),
+        Command::ClaimStep(claim) => Some(&claim.step),
         _ => None,
     };
     let few = |step: &&StepId| match view.definition(step) {

@@ -164,14 +164,7 @@ impl<'a> ScratchAttempt<'a> {
     }
 
     fn mismatch(&self, command: &Command) -> Result<Option<TrialVerdict>, DecideError> {
-        let given = DecisionContext {
-            now: self.now,
-            actor: Principal::system(),
-            changes_max: 0,
-            pause: None,
-            recovered_at: None,
-            jitter: true,
-        };
+        let given = DecisionContext::dry_run(self.now, Principal::system(), 0);
         let changes = decide(&self.view, command, &given)?.changes;
         Ok(changes.into_iter().find_map(|change| match change {
             Change::JournalChanged(JournalChange::Mismatch { call, incompatibility, .. }) => {

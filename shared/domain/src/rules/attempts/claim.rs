@@ -1,6 +1,8 @@
 //! Claims attempts and renews claims. Neither needs an event, so many steps of a task can start
 //! concurrently. Both guard the records that they read.
 
+use std::sync::Arc;
+
 use crate::error::DecideError;
 use crate::ids::{StepId, WorkerId};
 use crate::plan::Uses;
@@ -16,34 +18,58 @@ use crate::state::record::{Claim, ClaimRequestId, Definition, Key, StepState, St
 use crate::state::view::View;
 use crate::time::{SPAN_MAX, Span};
 
-pub(crate) struct ClaimParams<'a> {
-    pub step: &'a StepId,
+/// A worker's request for an attempt.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ClaimStep {
+    pub step: StepId,
+    /// The attempt number from the step message. `None` claims the next attempt.
     pub attempt: Option<u32>,
-    pub worker: &'a WorkerId,
+    pub worker: WorkerId,
+    /// How long the claim lasts unless renewed.
     pub length: Span,
-    pub handlers: Option<&'a HandlerSet>,
-    pub connected: Option<&'a ConnectedBuilds>,
-    pub request: Option<&'a ClaimRequestId>,
-    pub permit: Option<&'a crate::flow::Permit>,
-    pub lost: Option<&'a LostEffects>,
+    /// The worker's handlers. `None` skips the check.
+    pub handlers: Option<Arc<HandlerSet>>,
+    /// The connected builds. `None` skips the check of a call's function against them.
+    pub connected: Option<Arc<ConnectedBuilds>>,
+    /// The request's ID. A retried request returns the same claim.
+    pub request: Option<ClaimRequestId>,
+    /// Required if the step has limits.
+    pub permit: Option<Box<crate::flow::Permit>>,
+    /// Required after a recovery, if the claim is the intent of an effect.
+    pub lost: Option<Box<LostEffects>>,
 }
 
-impl ClaimParams<'_> {
+impl ClaimStep {
+    /// Requests the next attempt of a step, without any of the optional fields.
+    pub fn new(step: StepId, worker: WorkerId, length: Span) -> Self {
+        Self {
+            step,
+            attempt: None,
+            worker,
+            length,
+            handlers: None,
+            connected: None,
+            request: None,
+            permit: None,
+            lost: None,
+        }
+    }
+
     /// Returns true if the claim was created by this same request, whose response was lost.
     fn is_answered_by(&self, claim: &Claim, given: &DecisionContext) -> bool {
         self.request.is_some()
-            && claim.request.as_ref() == self.request
-            && claim.worker == *self.worker
+            && claim.request == self.request
+            && claim.worker == self.worker
             && claim.principal == given.actor
     }
 }
 
 pub(crate) fn claim(
     view: &View,
-    request: &ClaimParams<'_>,
+    request: &ClaimStep,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let step = request.step;
+    let step = &request.step;
     view.require([Key::Header, Key::Gate])?;
     view.require(step_keys(step))?;
     let claimed = view.claim(step)?;
@@ -67,8 +93,13 @@ pub(crate) fn claim(
     } else {
         flow::is_expired(view, given)?.then_some("belongs to a task that has expired")
     };
-    let ClaimParams { permit, handlers, connected, lost, .. } = *request;
-    let stage = Stage::Claim { ineligible, permit, handlers, connected, lost };
+    let stage = Stage::Claim {
+        ineligible,
+        permit: request.permit.as_deref(),
+        handlers: request.handlers.as_deref(),
+        connected: request.connected.as_deref(),
+        lost: request.lost.as_deref(),
+    };
     let admission::Admitted { permit, matched } =
         match admission::admit(view, definition, &state, stage, given)? {
             Ok(admitted) => admitted,
@@ -89,17 +120,17 @@ pub(crate) fn claim(
         details: None,
         last_alive_at: None,
         heartbeat,
-        request: request.request.cloned(),
+        request: request.request.clone(),
         reserved: permit.reserved,
         cost: None,
         is_over_limit: false,
         reserved_above: permit.reserved_above,
-        permit: request.permit.filter(|_| !definition.plan.function).cloned().map(Box::new),
+        permit: request.permit.clone().filter(|_| !definition.plan.function),
         limited: permit.limited,
-        build: request.handlers.map(|it| it.build().clone()).unwrap_or_default(),
+        build: request.handlers.as_ref().map(|it| it.build().clone()).unwrap_or_default(),
     };
     let Decision { mut changes, payloads } = matched;
-    if let Some(permit) = request.permit.filter(|_| definition.plan.function) {
+    if let Some(permit) = request.permit.as_deref().filter(|_| definition.plan.function) {
         changes.push(flow::keep_permit(view, definition, &state, permit)?);
     }
     if !header.started {
@@ -122,7 +153,7 @@ fn time_limits(definition: &Definition) -> (Span, Option<Span>) {
 /// Returns why only its function may start a call now, unless the request comes from that function.
 fn reserved_for_function(
     view: &View,
-    request: &ClaimParams<'_>,
+    request: &ClaimStep,
     definition: &Definition,
     given: &DecisionContext,
 ) -> Result<Option<&'static str>, DecideError> {
@@ -135,17 +166,17 @@ fn reserved_for_function(
         return Ok(None);
     };
     let own = claim_request(function, view.step(function)?.attempt);
-    Ok((request.request != Some(&own)).then_some(why))
+    Ok((request.request != Some(own)).then_some(why))
 }
 
 /// Returns why this worker cannot claim this attempt, if it cannot.
 fn ineligibility_reason(
-    request: &ClaimParams<'_>,
+    request: &ClaimStep,
     definition: &Definition,
     state: &StepState,
     given: &DecisionContext,
 ) -> Option<&'static str> {
-    if let (Uses::Handler(handler), Some(known)) = (&definition.plan.uses, request.handlers)
+    if let (Uses::Handler(handler), Some(known)) = (&definition.plan.uses, &request.handlers)
         && !known.contains(handler)
     {
         return Some("uses a handler that this worker does not have");

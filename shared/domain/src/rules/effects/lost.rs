@@ -75,18 +75,7 @@ pub(super) fn before_claim(
     now: Time,
 ) -> Result<Vec<Change>, DecideError> {
     let (step, name) = (&new.step.plan.id, new.name);
-    let intent = &IntentRecord {
-        class: new.class,
-        request_sha256: new.request_sha256.to_owned(),
-        stored: false,
-        attempt: 0,
-        worker: lost_worker(),
-        principal: None,
-        target: None,
-        says: None,
-        is_manual: false,
-        key: None,
-    };
+    let intent = &IntentRecord::without_attempt(new.class, new.request_sha256, lost_worker());
     Ok(match (Candidate { view, step, name, generation, intent }).find(lost, now)? {
         Some(Match::Key(key)) => vec![take_key(step, name, intent, key)],
         Some(Match::Hold(held)) => {

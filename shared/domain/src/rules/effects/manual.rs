@@ -136,17 +136,11 @@ fn unsent(view: &View, step: &StepId) -> Result<Option<UnsentEffect>, DecideErro
 impl UnsentEffect {
     fn confirmed(self, receipt: &Payload, output_round: Option<u32>) -> Change {
         let Self { step, name, generation, class, request_sha256 } = self;
+        let operator = WorkerId::new("operator").expect("a valid name");
         let intent = Some(IntentRecord {
-            class,
-            request_sha256,
-            stored: false,
-            attempt: 0,
-            worker: WorkerId::new("operator").expect("a valid name"),
-            principal: None,
-            target: None,
             says: Some("completed by an operator".to_owned()),
             is_manual: true,
-            key: None,
+            ..IntentRecord::without_attempt(class, &request_sha256, operator)
         });
         let receipt_sha256 = digest(receipt);
         Change::EffectConfirmed { step, name, generation, receipt_sha256, output_round, intent }

@@ -16,7 +16,7 @@ use crate::state::event::{
     Change, IntentRecord, KeyReused, LineageChange, Remainder, RepeatDecided,
 };
 use crate::state::hold::{Answer, Hold};
-use crate::state::ledger::{Entry, EntryStatus, Holder};
+use crate::state::ledger::{EarlierEffect, Entry, EntryStatus, Holder};
 use crate::state::record::{
     Definition, Effect, Key, MAIN_EFFECT, Payload, Record, SentRequest, StepState,
 };
@@ -187,18 +187,8 @@ pub(super) fn take_key(
         }
         Some(_) | None => {}
     }
-    let intent = IntentRecord {
-        class: entry.class,
-        request_sha256: new.request_sha256.to_owned(),
-        stored: false,
-        attempt: 0, // no attempt of this step has sent it yet
-        worker: entry.worker.clone(),
-        principal: None,
-        target: None,
-        says: None,
-        is_manual: false,
-        key: None,
-    };
+    let intent =
+        IntentRecord::without_attempt(entry.class, new.request_sha256, entry.worker.clone());
     let (step, name) = (new.step.plan.id.clone(), new.name.to_owned());
     let reused = KeyReused { step, name, intent, key: entry.key.clone(), from };
     changes.push(LineageChange::KeyReused(Box::new(reused)).into());
@@ -253,11 +243,7 @@ pub(super) fn take_receipt(
     Ok(Decision { changes, payloads: vec![(key, Record::Payload(receipt))] })
 }
 
-fn decided(
-    new: NewEffect<'_>,
-    generation: u32,
-    earlier: crate::state::ledger::EarlierEffect,
-) -> RepeatDecided {
+fn decided(new: NewEffect<'_>, generation: u32, earlier: EarlierEffect) -> RepeatDecided {
     RepeatDecided {
         step: new.step.plan.id.clone(),
         name: new.name.to_owned(),

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::canonical::digest_hex;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::rules::decision::digest;
@@ -17,8 +18,10 @@ const REQUEST_BYTES_MAX: usize = 1024;
 const SHOWN_BYTES_MAX: usize = 200;
 /// The number of equal bytes that are shown before a difference.
 const CONTEXT_BYTES: usize = 60;
-/// The number of a step's latest attempts, rounds and versions that are searched for a request.
-const SEARCHED_MAX: u32 = 16;
+/// The number of a step's latest attempts, rounds and inputs that are searched for a request.
+const SEARCHED_MAX: u32 = 256;
+/// The number of those that are read at a time.
+const SEARCHED_PER_READ: usize = 16;
 
 /// Returns the request of a ledger entry, if it is still stored.
 pub(crate) fn of_entry(view: &View, entry: &Entry) -> Result<Option<String>, DecideError> {
@@ -66,7 +69,7 @@ pub(crate) fn of_effect(
     }
 }
 
-/// Searches the records of a step, in this task or another, for the request with a digest.
+/// Formats the request with a digest, if a step of this task or another still has it.
 pub(crate) fn find(
     view: &View,
     task: Option<&TaskId>,
@@ -74,56 +77,59 @@ pub(crate) fn find(
     name: &str,
     sha256: &str,
 ) -> Result<Option<String>, DecideError> {
-    let get = |key: Key| view.get(&key_in(task, key));
-    let own = [Key::Definition(step.clone()), Key::Step(step.clone())];
-    view.require(own.iter().map(|key| key_in(task, key.clone())))?;
-    let (Some(Record::Definition(definition)), Some(Record::Step(state))) =
-        (get(own[0].clone())?, get(own[1].clone())?)
+    Ok(stored_request(view, task, step, name, sha256)?.map(|it| show(&Payload::Inline(it))))
+}
+
+/// Searches the records of a step for the request with a digest. Since it was sent, the step may
+/// have got another input from a later round, an operator or a new definition.
+pub fn stored_request(
+    view: &View,
+    task: Option<&TaskId>,
+    step: &StepId,
+    name: &str,
+    sha256: &str,
+) -> Result<Option<Value>, DecideError> {
+    let owner = task.unwrap_or(view.task());
+    view.require([Key::Definition, Key::Step].map(|key| key_in(task, key(step.clone()))))?;
+    let (Some(definition), Some(state)) =
+        (view.definition_of(owner, step)?, view.state_of(owner, step)?)
     else {
         return Ok(None);
     };
-    let latest = |last: u32| last.saturating_sub(SEARCHED_MAX)..=last;
+    // Inputs and explicit requests have their digests in different encodings.
+    let matching =
+        |it: &Value| (digest(it) == sha256 || digest_hex(it) == sha256).then(|| it.clone());
+    let latest = |last: u32| (last.saturating_sub(SEARCHED_MAX)..=last).rev();
     let sent = latest(state.attempt).map(|n| Key::Request(step.clone(), name.to_owned(), n));
     let resolved = latest(state.round).map(|n| Key::Resolution(step.clone(), n));
     let given = latest(state.last_modified_input()).map(|n| Key::ModifiedInput(step.clone(), n));
-    let keys = Vec::from_iter(sent.chain(resolved).chain(given));
-    view.require(keys.iter().map(|key| key_in(task, key.clone())))?;
-    for key in keys {
-        let shown = match get(key)? {
-            Some(Record::Value(input)) => value_with_digest(&definition.request(input), sha256),
-            record => record.and_then(|record| with_digest(record, sha256)),
-        };
-        if shown.is_some() {
-            return Ok(shown);
+    let keys = Vec::from_iter(resolved.chain(given).chain(sent).map(|key| key_in(task, key)));
+    if let found @ Some(_) = matching(&definition.request(&definition.plan.with)) {
+        return Ok(found);
+    }
+    for keys in keys.chunks(SEARCHED_PER_READ) {
+        view.require(keys.iter().cloned())?;
+        let found = keys.iter().find_map(|key| match view.get(key) {
+            Ok(Some(Record::Value(input))) => matching(&definition.request(input)),
+            Ok(Some(Record::Payload(Payload::Inline(request)))) => matching(request),
+            _ => None,
+        });
+        if found.is_some() {
+            return Ok(found);
         }
     }
-    let mut version = &**definition;
-    for _ in 0..SEARCHED_MAX {
-        if let Some(shown) = value_with_digest(&version.request(&version.plan.with), sha256) {
-            return Ok(Some(shown));
+    let mut revised = definition.revised;
+    while revised > 0
+        && let Some(Record::Revision(revision)) = view.get(&key_in(task, Key::Revision(revised)))?
+        && let Some(version) = revision.replaced(step).map(|it| &it.definition)
+        && version.revised < revised
+    {
+        if let found @ Some(_) = matching(&version.request(&version.plan.with)) {
+            return Ok(found);
         }
-        let revision = (version.revised > 0).then(|| get(Key::Revision(version.revised)));
-        let Some(Some(Record::Revision(revision))) = revision.transpose()? else { break };
-        let Some(replaced) = revision.replaced(step) else { break };
-        version = &replaced.definition;
+        revised = version.revised;
     }
     Ok(None)
-}
-
-/// Formats a record if it holds the request with a digest.
-pub(crate) fn with_digest(record: &Record, sha256: &str) -> Option<String> {
-    match record {
-        Record::Value(value) | Record::Payload(Payload::Inline(value)) => {
-            value_with_digest(value, sha256)
-        }
-        _ => None,
-    }
-}
-
-/// Inputs and explicit requests have their digests in different encodings.
-fn value_with_digest(value: &Value, sha256: &str) -> Option<String> {
-    let is_meant = digest(value) == sha256 || crate::canonical::digest_hex(value) == sha256;
-    is_meant.then(|| show(&Payload::Inline(value.clone())))
 }
 
 pub(crate) fn show(request: &Payload) -> String {

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::event::Change;
-use crate::state::record::{Key, Record, StepStatus};
 use crate::state::view::View;
 
 /// The effects that a cancellation has undone.
@@ -19,23 +18,11 @@ pub struct UndoneWork {
 
 impl UndoneWork {
     pub fn read(task: &View) -> Result<Self, DecideError> {
-        let header = task.header()?;
-        let has_children = header.children_undone_after.is_some();
-        let mut undone = Self { has_children, ..Self::default() };
-        let numbers = 1..=if header.undos > 0 { header.confirmations } else { 0 };
-        task.require(numbers.clone().map(Key::Confirmation))?;
-        let confirmations = numbers.map(|number| Ok((number, task.confirmation(number)?)));
-        let confirmations: Vec<_> = confirmations.collect::<Result<_, DecideError>>()?;
-        task.require(confirmations.iter().map(|(n, it)| Key::Step(it.step.undo_run(*n))))?;
-        for (number, it) in confirmations {
-            if let Some(Record::Step(undo)) = task.get(&Key::Step(it.step.undo_run(number)))?
-                && matches!(undo.status, StepStatus::Succeeded { .. })
-                && task.gate()?.stop.is_some_and(|stop| undo.status.settled_at() >= Some(stop.at))
-            {
-                undone.effects.insert((it.step.clone(), it.name.clone(), it.generation));
-            }
-        }
-        Ok(undone)
+        let has_children = task.header()?.children_undone_after.is_some();
+        let stopped_at = task.gate()?.stop.map(|stop| stop.at);
+        let mut effects = task.undo_times()?;
+        effects.retain(|_, undone_at| stopped_at.is_some_and(|at| *undone_at >= at));
+        Ok(Self { effects: effects.into_keys().collect(), has_children })
     }
 
     pub fn is_empty(&self) -> bool {

@@ -6,6 +6,7 @@ use super::FunctionRequest;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::definition::HandlerSet;
+use crate::rules::attempts::claim::ClaimStep;
 use crate::rules::attempts::running;
 use crate::rules::{Command, flow};
 use crate::state::record::{CallKind, Claim, StepStatus};
@@ -20,16 +21,12 @@ impl FunctionRequest {
             && (!self.is_queue_paused || call.is_call(CallKind::Inline))
             && matches!(view.step(step)?.status, StepStatus::Ready { .. })
             && (self.ceiling.is_unlimited() || self.ceiling.tool_violation(&call.plan).is_none());
-        Ok(is_local.then(|| Command::ClaimStep {
-            lost: None,
-            step: step.clone(),
-            attempt: None,
-            worker: self.at.worker.clone(),
-            length: held.length,
-            handlers: self.handlers_of(held),
-            request: Some(self.claim_request()),
-            connected: None,
-            permit: None,
+        Ok(is_local.then(|| {
+            Command::ClaimStep(ClaimStep {
+                handlers: self.handlers_of(held),
+                request: Some(self.claim_request()),
+                ..ClaimStep::new(step.clone(), self.at.worker.clone(), held.length)
+            })
         }))
     }
 

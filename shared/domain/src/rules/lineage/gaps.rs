@@ -2,7 +2,7 @@
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::TaskId;
-use crate::state::record::Header;
+use crate::state::record::{ForkOrigin, Header};
 use crate::state::superseded::ReplacedTasks;
 use crate::state::view::View;
 
@@ -41,6 +41,22 @@ pub fn require_known_outcomes(task: &TaskId, header: &Header) -> Result<(), Comm
     Err(CommandRejection::RewindRefused(format!(
         "{later} {task} has an uncertain side effect; resolve that first: standfast explain {task}"
     )))
+}
+
+/// Returns why a task of a fork cannot run again, if a generation that it keeps was rewound.
+pub fn find_replaced_source(view: &View) -> Result<Option<String>, DecideError> {
+    let mut job = view.job()?;
+    while let Some(fork) = &job.fork
+        && let Some(ForkOrigin { task, .. }) =
+            view.meta_of(fork)?.and_then(|it| it.forked_from.as_ref())
+    {
+        if view.header_of(task)?.is_some_and(|it| it.lineage().superseded.is_some()) {
+            let why = format!("it was forked from task {task}, which a rewind has since replaced");
+            return Ok(Some(why));
+        }
+        job = view.job_of(task)?;
+    }
+    Ok(None)
 }
 
 /// Returns true if a task must not run again once any of the `replaced` tasks has been deleted.

@@ -120,17 +120,10 @@ fn hold(contender: &Contender, conflict: &Conflict, given: &DecisionContext) -> 
 
 /// Records that an earlier attempt may have sent the step's effect under another step's key.
 fn resend(step: StepId, contender: &Contender, key: &str) -> Change {
+    let worker = WorkerId::new("earlier-holder").expect("a valid name");
     let intent = IntentRecord {
-        class: EffectClass::Idempotent,
-        request_sha256: contender.request_sha256.clone(),
-        stored: false,
-        attempt: 0,
-        worker: WorkerId::new("earlier-holder").expect("a valid name"),
-        principal: None,
-        target: None,
-        says: None,
-        is_manual: false,
         key: Some(key.to_owned()),
+        ..IntentRecord::without_attempt(EffectClass::Idempotent, &contender.request_sha256, worker)
     };
     let generation = contender.effects.get(MAIN_EFFECT).map_or(1, |it| it.generation);
     Change::EffectUncertain { step, generation, intent }

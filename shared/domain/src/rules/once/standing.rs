@@ -4,13 +4,12 @@ use serde_json::Value;
 
 use crate::error::DecideError;
 use crate::flow::once::{OnceHolder, OnceRecord, OnceTicket, SentMark};
-use crate::ids::StepId;
 use crate::recovery::{LoggedEffect, without_undo};
 use crate::rules::decision::step_keys;
 use crate::rules::effects::requests;
 use crate::state::record::{
-    Effect, EffectClass, EffectStatus, HANDLER_EFFECT, Key, MAIN_EFFECT, Payload, Record,
-    StepStatus, effect_key,
+    Effect, EffectClass, EffectStatus, Key, MAIN_EFFECT, Record, StepStatus, effect_key,
+    is_declared,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -107,10 +106,6 @@ fn mark(holder: &OnceHolder, key: String, at: Time) -> SentMark {
     SentMark { key, until: holder.period.map(|period| at.after(period)), is_lost_claim: false }
 }
 
-fn is_declared(name: &str) -> bool {
-    [MAIN_EFFECT, HANDLER_EFFECT].contains(&name)
-}
-
 fn lost_effect(
     view: &View,
     holder: &OnceHolder,
@@ -122,7 +117,9 @@ fn lost_effect(
     let Some(last) = own.max_by_key(|it| it.id.intended_at) else { return Ok(None) };
     let is_output = is_declared(&last.id.name) && last.request_sha256 == holder.request_sha256;
     let outcome = match &last.receipt {
-        Some(receipt) if is_output => Outcome::Confirmed(value(view, receipt)?.and_then(output_in)),
+        Some(receipt) if is_output => {
+            Outcome::Confirmed(view.payload_value(receipt)?.and_then(output_in))
+        }
         Some(_) => Outcome::Confirmed(None),
         None => Outcome::Uncertain,
     };
@@ -133,6 +130,7 @@ fn lost_effect(
 fn stored_effect(view: &View, holder: &OnceHolder) -> Result<Option<Sent>, DecideError> {
     let OnceTicket { task, step, round, attempt, .. } = &holder.ticket;
     let (effects, mut sent, mut is_undoing) = (view.effects(step)?, Vec::new(), false);
+    let undos = view.undo_runs(task)?;
     for (name, effect) in &effects {
         for number in holder.generations.get(name).copied().unwrap_or(1)..=effect.generation {
             let current = (number == effect.generation).then_some(effect);
@@ -142,7 +140,10 @@ fn stored_effect(view: &View, holder: &OnceHolder) -> Result<Option<Sent>, Decid
             {
                 continue;
             }
-            match undo_status(view, step, name, number)? {
+            let undo = undos
+                .iter()
+                .find(|(it, _)| (&it.step, &it.name, it.generation) == (step, name, number));
+            match undo.map(|(_, status)| status) {
                 Some(StepStatus::Succeeded { .. }) => continue,
                 Some(status) => is_undoing |= status.settled_at().is_none(),
                 None => {}
@@ -190,27 +191,6 @@ fn latest_time(effect: &Effect) -> Time {
     }
 }
 
-/// Returns the status of the step that undoes a generation of an effect, if there is one.
-fn undo_status(
-    view: &View,
-    step: &StepId,
-    name: &str,
-    generation: u32,
-) -> Result<Option<StepStatus>, DecideError> {
-    let header = view.header()?;
-    let numbers = 1..=if header.undos > 0 { header.confirmations } else { 0 };
-    view.require(numbers.clone().map(Key::Confirmation))?;
-    for number in numbers {
-        let it = view.confirmation(number)?;
-        if (&it.step, it.name.as_str(), it.generation) == (step, name, generation) {
-            let run = step.undo_run(number);
-            view.require_steps([&run])?;
-            return Ok(view.step(&run).ok().map(|state| state.status.clone()));
-        }
-    }
-    Ok(None)
-}
-
 /// Returns the output of the holder's request, unless a repeat would need more than that.
 fn output(
     view: &View,
@@ -226,31 +206,20 @@ fn output(
         }
         let key = effect.receipt_key(step, name).filter(|_| !effect.is_manual);
         if let Some(Record::Payload(stored)) = key.map(|it| view.get(&it)).transpose()?.flatten() {
-            receipt = value(view, stored)?.and_then(output_in);
+            receipt = view.payload_value(stored)?.and_then(output_in);
             if receipt.is_none() {
                 return Ok(None);
             }
         }
     }
-    view.output(step, *round)?.map_or(Ok(receipt), |output| value(view, output))
-}
-
-fn value(view: &View, payload: &Payload) -> Result<Option<Value>, DecideError> {
-    Ok(match payload {
-        Payload::Inline(value) => Some(value.clone()),
-        Payload::Blob { name, .. } => {
-            match Key::blob(name).map(|key| view.get(&key)).transpose()?.flatten() {
-                Some(Record::Blob(value)) => Some(Value::clone(value)),
-                _ => None,
-            }
-        }
-    })
+    view.output(step, *round)?
+        .map_or(Ok(receipt), |output| Ok(view.payload_value(output)?.cloned()))
 }
 
 /// Unwraps a receipt. Returns `None` if its handler has also added steps or set its task's result.
-fn output_in(receipt: Value) -> Option<Value> {
+fn output_in(receipt: &Value) -> Option<Value> {
     let Some(outcome) = receipt.get(OUTCOME_FIELD).filter(|it| it.is_object()) else {
-        return Some(receipt);
+        return Some(receipt.clone());
     };
     let adds_steps = outcome["then"].as_array().is_some_and(|steps| !steps.is_empty());
     (!adds_steps && outcome.get("result").is_none()).then(|| outcome["output"].clone())

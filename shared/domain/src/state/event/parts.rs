@@ -41,6 +41,28 @@ pub struct IntentRecord {
     pub key: Option<String>,
 }
 
+impl IntentRecord {
+    /// Returns an intent that no attempt of its step has recorded.
+    pub(crate) fn without_attempt(
+        class: EffectClass,
+        request_sha256: &str,
+        worker: WorkerId,
+    ) -> Self {
+        Self {
+            class,
+            request_sha256: request_sha256.to_owned(),
+            stored: false,
+            attempt: 0,
+            worker,
+            principal: None,
+            target: None,
+            says: None,
+            is_manual: false,
+            key: None,
+        }
+    }
+}
+
 /// A run of consecutive child tasks with the same outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedChildren {

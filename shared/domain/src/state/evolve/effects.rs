@@ -267,16 +267,13 @@ fn adopt(
 ) -> Result<(), DecideError> {
     let RepeatDecided { step, name, generation, earlier, .. } = event;
     let intent = IntentRecord {
-        class: earlier.class,
-        request_sha256: event.request_sha256.clone(),
-        stored: false,
-        attempt: 0,
-        worker: earlier.worker.clone(),
-        principal: None,
-        target: None,
         says: Some(format!("reuses the receipt of {}", earlier.key)),
         is_manual: earlier.is_manual,
-        key: None,
+        ..IntentRecord::without_attempt(
+            earlier.class,
+            &event.request_sha256,
+            earlier.worker.clone(),
+        )
     };
     let receipt_sha256 = receipt_sha256.to_owned();
     let origin = event.origin.clone().or_else(|| Some(view.task().clone()));

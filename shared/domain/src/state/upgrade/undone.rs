@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::error::DecideError;
 use crate::ids::TaskId;
-use crate::state::record::{Key, Record, StepStatus, sender_of};
+use crate::state::record::{Key, StepStatus, sender_of};
 use crate::state::view::View;
 
 /// Returns a set that contains those of some idempotency keys whose effects were undone. Each
@@ -21,25 +21,11 @@ pub(super) fn undone_keys<'k>(
         named.into_iter().chain(source.cloned()).chain([view.task().clone()])
     }));
     view.require(tasks.iter().map(|task| view.key_of(task, Key::Header)))?;
-    let mut confirmations = Vec::new();
+    let mut undone = BTreeSet::new();
     for task in &tasks {
-        if let Some(header) = view.header_of(task)?.filter(|header| header.undos > 0) {
-            confirmations.extend((1..=header.confirmations).map(|number| (task, number)));
-        }
+        let runs = view.undo_runs(task)?.into_iter();
+        let finished = runs.filter(|(_, status)| matches!(status, StepStatus::Succeeded { .. }));
+        undone.extend(finished.map(|(confirmation, _)| confirmation.key(task)));
     }
-    view.require(confirmations.iter().map(|(task, n)| view.key_of(task, Key::Confirmation(*n))))?;
-    let mut runs = Vec::new();
-    for (task, number) in confirmations {
-        if let Some(Record::Confirmation(it)) =
-            view.get(&view.key_of(task, Key::Confirmation(number)))?
-        {
-            runs.push((view.key_of(task, Key::Step(it.step.undo_run(number))), it.key(task)));
-        }
-    }
-    view.require(runs.iter().map(|(run, _)| run.clone()))?;
-    runs.retain(|(run, _)| {
-        let Ok(Some(Record::Step(run))) = view.get(run) else { return false };
-        matches!(run.status, StepStatus::Succeeded { .. })
-    });
-    Ok(runs.into_iter().map(|(_, key)| key).collect())
+    Ok(undone)
 }

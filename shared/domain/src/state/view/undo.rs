@@ -1,10 +1,14 @@
 //! Reads the stack of confirmed effects that can be undone.
 
+use std::collections::BTreeMap;
+
 use super::View;
 use super::superseded::key_in;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
-use crate::state::record::{Definition, EffectClass, Key, StopMode};
+use crate::state::record::{
+    Confirmation, Definition, EffectClass, Key, Record, StepStatus, StopMode,
+};
 use crate::time::{Span, Time};
 
 /// Returns true if a cancellation with `undo` lets a running attempt of this step finish. An
@@ -33,6 +37,35 @@ impl View {
     /// Returns the key under which this view has a record of any task.
     pub(crate) fn key_of(&self, task: &TaskId, key: Key) -> Key {
         key_in((task != self.task()).then_some(task), key)
+    }
+
+    /// Returns the effects of this task or another that have an undo step, with its status.
+    pub(crate) fn undo_runs(
+        &self,
+        task: &TaskId,
+    ) -> Result<Vec<(&Confirmation, &StepStatus)>, DecideError> {
+        let count =
+            self.header_of(task)?.filter(|it| it.undos > 0).map_or(0, |it| it.confirmations);
+        let keys = (1..=count).map(|number| (number, self.key_of(task, Key::Confirmation(number))));
+        self.require(keys.clone().map(|(_, key)| key))?;
+        let mut runs = Vec::new();
+        for (number, key) in keys {
+            if let Some(Record::Confirmation(it)) = self.get(&key)? {
+                runs.push((it, it.step.undo_run(number)));
+            }
+        }
+        self.require(runs.iter().map(|(_, run)| self.key_of(task, Key::Step(run.clone()))))?;
+        let status = |(it, run)| Some((it, &self.state_of(task, &run).ok()??.status));
+        Ok(runs.into_iter().filter_map(status).collect())
+    }
+
+    /// Returns when the task's effects were undone, by step, name and generation.
+    pub fn undo_times(&self) -> Result<BTreeMap<(StepId, String, u32), Time>, DecideError> {
+        let undone = self.undo_runs(self.task())?.into_iter().filter_map(|(it, status)| {
+            let StepStatus::Succeeded { at } = status else { return None };
+            Some(((it.step.clone(), it.name.clone(), it.generation), *at))
+        });
+        Ok(undone.collect())
     }
 
     /// Finds the latest confirmation that has no undo step yet.

@@ -5,6 +5,7 @@ use standfast_domain::amounts::{Amounts, USD};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, WorkerId};
 use standfast_domain::plan::StepPlan;
+use standfast_domain::rules::ClaimStep;
 use standfast_domain::rules::{Command, EffectReporter, Intent, TimerKind, Verdict};
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::index::{TIMERS, TimerEntry, WORK, parse_ready_member};
@@ -378,15 +379,6 @@ pub fn speaker(at: &Attempt, name: &str) -> EffectReporter {
 }
 
 pub fn claim_command(step: &str, worker: &str) -> Command {
-    Command::ClaimStep {
-        lost: None,
-        step: id(step),
-        attempt: None,
-        worker: WorkerId::new(worker).expect("a name"),
-        length: Span::from_secs(30),
-        handlers: None,
-        connected: None,
-        request: None,
-        permit: None,
-    }
+    let worker = WorkerId::new(worker).expect("a name");
+    Command::ClaimStep(ClaimStep::new(id(step), worker, Span::from_secs(30)))
 }

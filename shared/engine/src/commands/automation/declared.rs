@@ -12,7 +12,7 @@ use super::Automation;
 use super::schedules::{NAMES, calendar};
 use crate::commands::submission::Announced;
 use crate::dispatch::registry::Definer;
-use crate::ports::{BATCH_MAX, IndexRange};
+use crate::ports::IndexRange;
 use crate::{EngineError, RequestError, retry_on_conflict};
 
 impl Automation<'_> {
@@ -111,23 +111,8 @@ impl Automation<'_> {
 
     /// Lists the names that an app's declared schedules can have.
     async fn names_with_prefix(&self, app: &AppName) -> Result<Vec<String>, EngineError> {
-        let mut range = IndexRange {
-            index_scope: IndexScope::Installation,
-            index: NAMES.to_owned(),
-            after: format!("{app}."),
-            before: Some(format!("{app}/")), // the character after `.`
-            limit: BATCH_MAX,
-            reverse: false,
-        };
-        let mut names = Vec::new();
-        loop {
-            let page = self.engine.store().read_ranges(&[range.clone()]).await?.concat();
-            let last = page.get(BATCH_MAX - 1).cloned();
-            names.extend(page);
-            match last {
-                Some(last) => range.after = last,
-                None => return Ok(names),
-            }
-        }
+        let prefix = (format!("{app}."), format!("{app}/")); // the character after `.`
+        let range = IndexRange::of(IndexScope::Installation, NAMES).between(prefix);
+        self.engine.read_members(vec![range], |name| Some(name.to_owned())).await
     }
 }

@@ -213,23 +213,9 @@ impl Automation<'_> {
     /// Lists the schedules that have a run due.
     #[boxed]
     pub async fn due_schedules(&self) -> Result<Vec<String>, EngineError> {
-        let mut range = IndexRange {
-            index_scope: IndexScope::Installation,
-            index: DUE.to_owned(),
-            after: String::new(),
-            before: Some(time_key(self.engine.now().await?.after(Span(1)))),
-            limit: BATCH_MAX,
-            reverse: false,
-        };
-        let mut names = Vec::new();
-        loop {
-            let mut page = self.engine.store().read_ranges(&[range.clone()]).await?.concat();
-            names.extend(page.iter().filter_map(|it| Some(it.split_once(SEPARATOR)?.1.to_owned())));
-            match page.pop().filter(|_| page.len() + 1 == BATCH_MAX) {
-                Some(last) => range.after = last,
-                None => return Ok(names),
-            }
-        }
+        let before = Some(time_key(self.engine.now().await?.after(Span(1))));
+        let due = IndexRange { before, ..IndexRange::of(IndexScope::Installation, DUE) };
+        self.engine.read_members(vec![due], |it| Some(it.split_once(SEPARATOR)?.1.to_owned())).await
     }
 
     /// Handles a schedule's next due slot, and returns the outcome of the run.

@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use standfast_domain::commit::IndexScope;
+use async_recursion::async_recursion as boxed;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::stop_plan::undo_turn;
 use standfast_domain::state::index::{CLAIMS, ClaimEntry};
 use standfast_domain::state::record::{Header, Key, Record, TaskState};
 use standfast_domain::time::Time;
 
-use crate::ports::{BATCH_MAX, IndexRange};
+use crate::ports::IndexRange;
 use crate::{Engine, EngineError};
+
+/// The chunks of step IDs that are read at a time. Each call of a function adds one.
+const ORDER_CHUNKS_PER_READ: u32 = 32;
 
 /// Totals of the activity and side effects of a task's descendants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,8 +32,8 @@ pub struct DescendantSummary {
 }
 
 /// A step that has run child tasks.
-pub(super) struct ParentStep {
-    step: StepId,
+pub(crate) struct ParentStep {
+    pub step: StepId,
     places: u32,
     /// See [`undo_turn`].
     pub turn: Time,
@@ -80,43 +83,16 @@ impl Engine {
         parent: &TaskId,
         step: &ParentStep,
     ) -> Result<Vec<(TaskId, Header)>, EngineError> {
-        let mut children = Vec::new();
-        for from in (0..step.places).step_by(BATCH_MAX) {
-            let to = step.places.min(from + BATCH_MAX as u32);
-            let tasks = self.tasks_ever_started(parent, &step.step, from..to).await?;
-            let wants: Vec<_> = tasks.into_iter().map(|task| (task, Key::Header)).collect();
-            for (record, (task, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
-                if let Some(Record::Header(header)) = record
-                    && header.is_child
-                {
-                    children.push((task, header));
-                }
-            }
-        }
-        Ok(children)
+        let tasks = self.tasks_ever_started(parent, &step.step, 0..step.places).await?;
+        self.tasks_where(tasks, |header| header.is_child).await
     }
 
     /// Counts the running attempts of a task's descendants by scanning all claims in its partition.
     pub async fn descendant_attempts(&self, root: &TaskId) -> Result<u64, EngineError> {
         let mut running: BTreeMap<TaskId, u64> = BTreeMap::new();
-        let mut after = String::new();
-        loop {
-            let range = IndexRange {
-                index_scope: IndexScope::Partition(root.partition()),
-                index: CLAIMS.to_owned(),
-                after,
-                before: None,
-                limit: BATCH_MAX,
-                reverse: false,
-            };
-            let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
-            for claim in page.iter().filter_map(|member| ClaimEntry::parse(member)) {
-                *running.entry(claim.task).or_default() += 1;
-            }
-            match page.last() {
-                Some(last) if page.len() == BATCH_MAX => after = last.clone(),
-                _ => break,
-            }
+        let claims = IndexRange::first_page(root.partition(), CLAIMS);
+        for claim in self.read_members(vec![claims], ClaimEntry::parse).await? {
+            *running.entry(claim.task).or_default() += 1;
         }
         let (wants, counts): (Vec<_>, Vec<u64>) =
             running.into_iter().map(|(task, count)| ((task, Key::Meta), count)).unzip();
@@ -127,27 +103,13 @@ impl Engine {
             let Some(Record::Meta(meta)) = meta else { continue };
             let ancestors = meta.parent.map(|parent| parent.ancestors).unwrap_or_default();
             let Some(place) = ancestors.iter().position(|above| above == root) else { continue };
-            let branch = ancestors[place + 1..].iter().chain([task]);
-            let headers: Vec<_> = branch.map(|task| (task.clone(), Key::Header)).collect();
-            let is_child = |record: &Option<Record>| match record {
-                Some(Record::Header(header)) => header.is_child,
-                _ => false,
-            };
-            if self.read_each(&headers).await?.iter().all(is_child) {
+            let branch = Vec::from_iter(ancestors[place + 1..].iter().chain([task]).cloned());
+            let length = branch.len();
+            if self.tasks_where(branch, |header| header.is_child).await?.len() == length {
                 attempts += count;
             }
         }
         Ok(attempts)
-    }
-
-    /// Lists the steps that have run child tasks, each with its number of child indexes.
-    pub async fn steps_that_ran_tasks(
-        &self,
-        task: &TaskId,
-        header: &Header,
-    ) -> Result<Vec<(StepId, u32)>, EngineError> {
-        let steps = self.parent_steps(task, header).await?;
-        Ok(steps.into_iter().map(|it| (it.step, it.places)).collect())
     }
 
     pub(super) async fn parent_steps(
@@ -155,13 +117,28 @@ impl Engine {
         task: &TaskId,
         header: &Header,
     ) -> Result<Vec<ParentStep>, EngineError> {
-        let mut steps = Vec::new();
-        if header.children == 0 {
-            return Ok(steps);
+        match header.children {
+            0 => Ok(Vec::new()),
+            _ => self.stored_parent_steps(task).await,
         }
-        for names in self.step_ids(task, header).await?.chunks(BATCH_MAX) {
-            let keys: Vec<Key> = names.iter().cloned().map(Key::Step).collect();
-            for (key, record) in self.read(task, &keys).await? {
+    }
+
+    /// Lists the steps that have run child tasks. The task's header may already be deleted.
+    #[boxed]
+    pub(crate) async fn stored_parent_steps(
+        &self,
+        task: &TaskId,
+    ) -> Result<Vec<ParentStep>, EngineError> {
+        let mut steps = Vec::new();
+        for first in (0..).step_by(ORDER_CHUNKS_PER_READ as usize) {
+            let order = Vec::from_iter((first..first + ORDER_CHUNKS_PER_READ).map(Key::Order));
+            let chunks = self.read(task, &order).await?;
+            let is_last = chunks.values().any(Option::is_none);
+            let names = chunks.into_values().flat_map(|chunk| match chunk {
+                Some(Record::Names(names)) => names,
+                _ => Vec::new(),
+            });
+            for (key, record) in self.read(task, &Vec::from_iter(names.map(Key::Step))).await? {
                 if let (Key::Step(step), Some(Record::Step(state))) = (key, record)
                     && let Some(children) = &state.children
                 {
@@ -172,7 +149,21 @@ impl Engine {
                     });
                 }
             }
+            if is_last {
+                break;
+            }
         }
         Ok(steps)
+    }
+
+    /// Lists every task that a task's steps have started, in any round, including detached ones.
+    /// The task's header may already be deleted.
+    #[boxed]
+    pub async fn all_child_tasks(&self, task: &TaskId) -> Result<Vec<TaskId>, EngineError> {
+        let mut tasks = Vec::new();
+        for ParentStep { step, places, .. } in self.stored_parent_steps(task).await? {
+            tasks.extend(self.tasks_ever_started(task, &step, 0..places).await?);
+        }
+        Ok(tasks)
     }
 }

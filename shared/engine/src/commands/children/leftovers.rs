@@ -8,17 +8,10 @@ use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::TimerKind;
 use standfast_domain::state::index::{TIMERS, TimerEntry};
-use standfast_domain::state::record::{Key, Meta, Record};
 use standfast_domain::time::Time;
 
+use crate::queries::records::find_meta;
 use crate::{Engine, EngineError};
-
-async fn read_meta(engine: &Engine, task: &TaskId) -> Result<Option<Box<Meta>>, EngineError> {
-    Ok(match engine.read(task, &[Key::Meta]).await?.into_values().flatten().next() {
-        Some(Record::Meta(meta)) => Some(meta),
-        _ => None,
-    })
-}
 
 /// Returns true if an existing task is the child of the parent that was created at `parent`.
 /// Otherwise requests its deletion, with a timer at its creation time.
@@ -27,7 +20,7 @@ pub(super) async fn claim_id(
     task: &TaskId,
     parent: Time,
 ) -> Result<bool, EngineError> {
-    let Some(meta) = read_meta(engine, task).await? else { return Ok(false) };
+    let Some(meta) = find_meta(engine, task).await? else { return Ok(false) };
     if !meta.parent.as_ref().is_some_and(|link| link.has_other_parent_than(parent)) {
         return Ok(true);
     }
@@ -45,8 +38,8 @@ pub(super) async fn claim_id(
 /// Returns true if a removal timer was set because a new child task needs the task's ID.
 #[boxed]
 pub async fn is_displaced(engine: &Engine, timer: &TimerEntry) -> Result<bool, EngineError> {
-    let meta = read_meta(engine, &timer.task).await?.filter(|meta| meta.created_at == timer.due);
+    let meta = find_meta(engine, &timer.task).await?.filter(|meta| meta.created_at == timer.due);
     let Some(link) = meta.and_then(|meta| meta.parent) else { return Ok(false) };
-    let parent = read_meta(engine, link.parent()).await?;
+    let parent = find_meta(engine, link.parent()).await?;
     Ok(parent.is_some_and(|parent| link.has_other_parent_than(parent.created_at)))
 }

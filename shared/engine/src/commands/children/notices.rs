@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use async_recursion::async_recursion as boxed;
-use standfast_domain::commit::{IndexChange, IndexScope, Scope};
+use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::queries::results::{self, ResultStatus};
@@ -11,7 +11,7 @@ use standfast_domain::rules::lineage::{LineageCommand, describe_cancellation};
 use standfast_domain::rules::{
     ChildrenCommand, EndedChild, TreeCommand, has_replaced_approved_output, is_guard,
 };
-use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
+use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member};
 use standfast_domain::state::record::{Key, Record, TaskOutcome};
 use standfast_domain::time::Time;
 
@@ -170,16 +170,7 @@ impl Engine {
 
     /// Applies one page of notices. Returns true if there may be more.
     async fn take_some_notices(&self, parent: &TaskId) -> Result<bool, EngineError> {
-        let (after, before) = task_range(parent);
-        let range = IndexRange {
-            index_scope: IndexScope::Partition(parent.partition()),
-            index: INBOX.to_owned(),
-            after,
-            before: Some(before),
-            limit: BATCH_MAX,
-            reverse: false,
-        };
-        let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
+        let page = self.read_page(&IndexRange::of_task(parent, INBOX)).await?;
         if page.is_empty() {
             return Ok(false);
         }

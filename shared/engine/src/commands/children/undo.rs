@@ -7,7 +7,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use standfast_domain::ids::TaskId;
 use standfast_domain::queries::stop_plan::{ChildEffects, child_effects};
 use standfast_domain::rules::{TreeCommand, awaited_children};
-use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::record::Header;
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
@@ -73,8 +73,7 @@ impl Engine {
     }
 
     async fn has_ended(&self, task: &TaskId) -> Result<bool, EngineError> {
-        let header = self.read(task, &[Key::Header]).await?.into_values().flatten().next();
-        Ok(matches!(header, Some(Record::Header(header)) if header.state.is_final()))
+        Ok(self.read_header(task).await?.is_some_and(|header| header.state.is_final()))
     }
 
     /// Reads the effects of a task's descendants, for a stop plan or a settlement.

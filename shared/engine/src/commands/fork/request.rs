@@ -9,9 +9,10 @@ use standfast_domain::rules::fork::PlanOfTask;
 use standfast_domain::rules::fork::eligibility::{
     before_forks, require_known_effects, require_no_foreign_callback, require_no_pending_undo,
 };
+use standfast_domain::rules::lineage::gaps::find_replaced_source;
 use standfast_domain::rules::permissions::{Identity, Permission};
 use standfast_domain::rules::{Command, Submission};
-use standfast_domain::state::record::{ForkOrigin, Key};
+use standfast_domain::state::record::{ForkOrigin, Header, Key};
 
 use crate::blobs::BlobStore;
 use crate::commands::fork::{ForkPoint, find_unrecorded_effect, move_before_undone};
@@ -22,7 +23,6 @@ use crate::queries::checkpoints::find_checkpoint;
 use crate::queries::records::{TaskRecords, find_task};
 use crate::runtime::creation::{prewrite_records, revoke_reservation};
 use crate::{Engine, EngineError, RequestError, retry_on_conflict};
-use standfast_domain::state::record::Header;
 
 /// Where a fork starts and what it changes.
 pub struct ForkOptions {
@@ -132,9 +132,6 @@ pub async fn prepare_fork(
         return Err(RequestError::Forbidden(Permission::Reveal, of.task.clone(), why.to_owned()));
     }
     check_source(engine, of, plan.is_some()).await?;
-    if let Some(why) = engine.find_replaced_source(&of.task).await? {
-        return Err(CommandRejection::ForkRefused(why).into());
-    }
     if of.header.lineage().is_collecting {
         // A fork right after a rewind is refused only if replaced tasks are still open.
         engine.collect_ended(&of.task).await?;
@@ -214,7 +211,8 @@ async fn check_source(
     has_plan: bool,
 ) -> Result<(), EngineError> {
     require_known_effects(&of.header, has_plan)?;
-    if let Some(why) = find_unrecorded_effect(engine, &of.task).await? {
+    let replaced = engine.query(&of.task, find_replaced_source).await?;
+    if let Some(why) = find_unrecorded_effect(engine, &of.task).await?.or(replaced) {
         return Err(CommandRejection::ForkRefused(why).into());
     }
     let (current, _) = engine.latest_generation(&of.task, &of.header).await?;

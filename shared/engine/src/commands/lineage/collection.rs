@@ -10,7 +10,7 @@ use standfast_domain::rules::lineage::{
     Collection, LineageCommand, carried_back, collect_cancellations, is_uncollected, needs_mark,
     replaced_tasks, rewound_effects,
 };
-use standfast_domain::state::record::{CarriedState, Header, Key, Phase, Record, TaskState};
+use standfast_domain::state::record::{CarriedState, Header, Key, Phase, TaskState};
 use standfast_domain::state::superseded::ReplacedTasks;
 use standfast_domain::state::view::View;
 
@@ -107,14 +107,11 @@ impl Engine {
     /// Completes the ledgers of new forks, which could not find the tasks once they are replaced.
     /// A fork that is still being created fails instead.
     async fn collect_for_forks(&self, forks: BTreeSet<TaskId>) -> Result<(), EngineError> {
-        let wants = Vec::from_iter(forks.into_iter().map(|fork| (fork, Key::Header)));
-        for (record, (fork, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
-            let header = if let Some(Record::Header(header)) = record {
-                Some(header)
-            } else {
+        for (fork, mut header) in self.read_headers(Vec::from_iter(forks)).await? {
+            if header.is_none() {
                 revoke_reservation(self, &fork).await?;
-                self.read_header(&fork).await?
-            };
+                header = self.read_header(&fork).await?;
+            }
             if header.is_some_and(|it| it.lineage().is_collecting) {
                 let ((listed, header), _) = self.read_consistent(&fork, read_listed).await?;
                 if listed.iter().any(|it| it.parent.task != fork) {

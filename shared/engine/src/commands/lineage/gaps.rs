@@ -7,7 +7,7 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
 use standfast_domain::rules::lineage::gaps::{
-    Gap, REPLACED_GENERATIONS_MAX, depends_on, require_known_outcomes,
+    Gap, REPLACED_GENERATIONS_MAX, depends_on, find_replaced_source, require_known_outcomes,
 };
 use standfast_domain::rules::lineage::{LineageCommand, is_uncollected, sources_of_calls};
 use standfast_domain::rules::{Command, DecisionContext, RewindRequest, RewindTarget, decide};
@@ -65,7 +65,8 @@ impl Engine {
         if let Some(gap) = self.scan_for_gap(&owners, &replaced, &mut expiring).await? {
             return Err(CommandRejection::from(gap).into());
         }
-        match self.find_open_heir(header).await?.or(self.find_replaced_source(task).await?) {
+        let replaced_source = self.query(task, find_replaced_source).await?;
+        match self.find_open_heir(header).await?.or(replaced_source) {
             Some(why) => Err(CommandRejection::RewindRefused(why).into()),
             None => Ok(expiring),
         }
@@ -99,14 +100,7 @@ impl Engine {
     ) -> Result<Option<String>, EngineError> {
         let to = RewindTarget::Step(step.clone());
         let preview = Command::Rewind(Box::new(RewindRequest { to, ..RewindRequest::default() }));
-        let given = DecisionContext {
-            now: self.now().await?,
-            actor: Principal::system(),
-            changes_max: BATCH_MAX,
-            pause: None,
-            recovered_at: None,
-            jitter: true,
-        };
+        let given = DecisionContext::dry_run(self.now().await?, Principal::system(), BATCH_MAX);
         let plan = match self.query(task, |it| decide(it, &preview, &given)).await {
             Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => plan,
             Ok(_) | Err(EngineError::Refused(_)) => return Ok(None),
@@ -179,18 +173,19 @@ impl Engine {
             }
         }
         while !level.is_empty() {
-            let wants = Vec::from_iter(level.iter().map(|(task, _)| (task.clone(), Key::Header)));
-            let records = self.read_each(&wants).await?;
-            for (record, (task, was_created)) in records.into_iter().zip(std::mem::take(&mut level))
-            {
-                let Some(Record::Header(header)) = record else {
+            let (tasks, were_created): (Vec<_>, Vec<_>) = level.drain(..).unzip();
+            let found = self.read_headers(tasks).await?;
+            for ((task, header), was_created) in found.into_iter().zip(were_created) {
+                let Some(header) = header else {
                     if was_created {
                         return Ok(Some(Gap::Started(task)));
                     }
                     continue;
                 };
                 if header.children > 0 {
-                    level.extend(self.started_by_any_step(&task).await?);
+                    let steps =
+                        self.stored_parent_steps(&task).await?.into_iter().map(|it| it.step);
+                    level.extend(self.started_by(&task, steps.collect(), false).await?);
                 }
                 if let Some(continuation) = header.continued() {
                     self.start_successor(&task).await?;
@@ -204,16 +199,6 @@ impl Engine {
             }
         }
         Ok(None)
-    }
-
-    async fn started_by_any_step(&self, task: &TaskId) -> Result<Vec<Started>, EngineError> {
-        let mut found = Vec::new();
-        for chunk in 0.. {
-            let order = self.read(task, &[Key::Order(chunk)]).await?;
-            let Some(Record::Names(steps)) = order.into_values().flatten().next() else { break };
-            found.extend(self.started_by(task, steps, false).await?);
-        }
-        Ok(found)
     }
 
     /// Returns the current tasks of these steps. Withdrawn calls are in a ledger already, unless

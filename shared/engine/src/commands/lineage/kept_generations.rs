@@ -6,9 +6,7 @@
 use std::collections::BTreeSet;
 
 use async_recursion::async_recursion as boxed;
-use standfast_domain::ids::TaskId;
 use standfast_domain::state::record::{Header, Key};
-use standfast_domain::state::view::View;
 
 use crate::commands::fork::all_forks;
 use crate::{Engine, EngineError};
@@ -31,28 +29,6 @@ impl Engine {
             pending.extend(successor(header).map(|next| (next, is_fork)));
             let forks = all_forks(self, &task, forks.to_vec()).await?.into_iter();
             pending.extend(forks.filter(|it| seen.insert(it.clone())).map(|fork| (fork, true)));
-        }
-        Ok(None)
-    }
-
-    /// Returns why a task of a fork cannot run again, if a generation that it keeps was rewound.
-    #[boxed]
-    pub(crate) async fn find_replaced_source(
-        &self,
-        task: &TaskId,
-    ) -> Result<Option<String>, EngineError> {
-        let mut task = task.clone();
-        while let Some(fork) = self.query(&task, View::job).await?.fork {
-            let view = self.view(&fork, &[Key::Meta]).await?;
-            let Some(origin) = view.meta().ok().and_then(|it| it.forked_from.clone()) else {
-                break;
-            };
-            task = origin.task;
-            if self.read_header(&task).await?.is_some_and(|it| it.lineage().superseded.is_some()) {
-                return Ok(Some(format!(
-                    "it was forked from task {task}, which a rewind has since replaced"
-                )));
-            }
         }
         Ok(None)
     }

@@ -21,14 +21,7 @@ impl Engine {
         completion: &Command,
         actor: &Principal,
     ) -> Result<(), EngineError> {
-        let given = DecisionContext {
-            now: self.now().await?,
-            actor: actor.clone(),
-            changes_max: 0,
-            pause: None,
-            recovered_at: None,
-            jitter: true,
-        };
+        let given = DecisionContext::dry_run(self.now().await?, actor.clone(), 0);
         for parent in
             self.query(task, |view| steps_covered_by(view, completion, step, &given)).await?
         {

@@ -176,15 +176,10 @@ impl Engine {
         superseded: Option<(TaskId, u32)>,
     ) -> Result<Vec<(TaskId, Header)>, EngineError> {
         let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+        let counts = |it: &Header| [&None, &superseded].contains(&&it.lineage().superseded);
         while !level.is_empty() {
             level.retain(|task| seen.insert(task.clone()));
-            let wants = Vec::from_iter(level.drain(..).map(|task| (task, Key::Header)));
-            for (record, (task, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
-                let Some(Record::Header(header)) = record else { continue };
-                let mark = &header.lineage().superseded;
-                if mark.is_some() && *mark != superseded {
-                    continue;
-                }
+            for (task, header) in self.tasks_where(std::mem::take(&mut level), counts).await? {
                 if header.children > 0 {
                     level.extend(self.all_child_tasks(&task).await?);
                 }
@@ -212,20 +207,18 @@ impl Engine {
         }
         // The first generation is retained with its chain. The others are covered by the index.
         if let Some(chain) = chain {
-            open.extend(self.linked_tasks(DETACHED, &chain.first, None).await?.0);
+            open.extend(self.all_linked_tasks(DETACHED, &chain.first).await?);
             if chain.first != *task {
                 level.extend(self.all_child_tasks(&chain.first).await?);
             }
         }
         while !level.is_empty() {
-            let wants = Vec::from_iter(level.drain(..).map(|task| (task, Key::Header)));
-            for (record, (task, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
-                let Some(Record::Header(header)) = record else { continue };
+            for (task, header) in self.tasks_where(std::mem::take(&mut level), |_| true).await? {
                 if header.children > 0 {
                     level.extend(self.all_child_tasks(&task).await?);
                 }
                 if header.lineage().chain.is_some() {
-                    open.extend(self.linked_tasks(DETACHED, &task, None).await?.0);
+                    open.extend(self.all_linked_tasks(DETACHED, &task).await?);
                 }
                 let (latest, header) = match header.continued() {
                     Some(_) => self.latest_generation(&task, &header).await?,

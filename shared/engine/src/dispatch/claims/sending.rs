@@ -4,6 +4,7 @@
 use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
+use standfast_domain::rules::ClaimStep;
 use standfast_domain::rules::Command;
 use standfast_domain::state::record::{Claim, Definition, Key, MAIN_EFFECT};
 use standfast_domain::state::view::{Attempt, View};
@@ -18,15 +19,13 @@ impl ClaimService {
     pub(super) async fn claim_after_recovery(
         &self,
         request: &StepClaimRequest,
-        mut command: Command,
+        claim: ClaimStep,
     ) -> Result<View, EngineError> {
         let (engine, StepClaimRequest { task, step, .. }) = (self.engine(), request);
         engine.keep_job_cancelled(task).await?;
         let found = engine.describe_lost(task, step).await?;
         let (has_lost, timeline) = (!found.effects.is_empty(), engine.timeline().await?);
-        if let Command::ClaimStep { lost, .. } = &mut command {
-            *lost = Some(Box::new(found));
-        }
+        let command = Command::ClaimStep(ClaimStep { lost: Some(Box::new(found)), ..claim });
         let view = self.execute_claim(request, command).await?;
         if has_lost {
             engine.forget_reached(task, step, MAIN_EFFECT, timeline).await?;
@@ -63,7 +62,8 @@ impl ClaimService {
         if !is_stored {
             let Claim { attempt, epoch, worker, principal, .. } = claim.clone();
             let at = Attempt { step: step.clone(), attempt, epoch, worker };
-            self.hand_back(task, at, "the store has lost its `once` key".into(), principal).await?;
+            self.hand_back(task, at, "the store has lost its claim or key".into(), principal)
+                .await?;
             return Err(CommandRejection::Fenced { step: step.clone(), attempt }.into());
         }
         let log_once = async {

@@ -123,15 +123,10 @@ impl TokenService {
         let mut tokens = Vec::new();
         let mut after = prefix.to_owned();
         loop {
-            let range = IndexRange {
-                index_scope: IndexScope::Installation,
-                index: INDEX.to_owned(),
-                after: after.clone(),
-                before: None,
-                limit: if prefix.is_empty() { BATCH_MAX } else { 1 },
-                reverse: false,
-            };
-            let page = self.engine.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
+            let limit = if prefix.is_empty() { BATCH_MAX } else { 1 };
+            let range =
+                IndexRange { after, limit, ..IndexRange::of(IndexScope::Installation, INDEX) };
+            let page = self.engine.read_page(&range).await?;
             let Some(last) = page.last().cloned() else { return Ok(tokens) };
             let hashes = page.iter().filter_map(|member| member.split_once('|'));
             let fields = hashes.map(|(_, sha256)| field(sha256)).collect();

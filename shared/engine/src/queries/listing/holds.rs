@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::is_for_staff;
 use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
@@ -271,12 +270,10 @@ async fn read_next_entries(
         let ranges: Vec<IndexRange> = sources
             .iter()
             .map(|source| IndexRange {
-                index_scope: IndexScope::Partition(source.partition),
-                index: source.index.clone(),
                 after: after.to_owned(),
                 before: before.clone(),
                 limit: each,
-                reverse: false,
+                ..IndexRange::first_page(source.partition, &source.index)
             })
             .collect();
         pages.extend(engine.store().read_ranges(&ranges).await?);

@@ -2,7 +2,7 @@
 
 use async_recursion::async_recursion as boxed;
 use serde::Deserialize;
-use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{Commit, CommitId, IndexChange, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::index::{DELIVERIES, OUTBOX, entries, parse_outbox_member, time_key};
 use standfast_domain::state::record::{Header, Key, Record};
@@ -13,7 +13,7 @@ use crate::EngineError;
 use crate::installation::webhooks::{
     Delivery, FIELD, OLD_KEYS_FIELD, Webhook, WebhookFailure, decode,
 };
-use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, StoreError};
+use crate::ports::{IndexRange, LoadRequest, StoreError};
 
 /// The shortest delay after each failure. Together they last a little over a day.
 const RETRY_DELAYS: [Span; 8] = [
@@ -163,27 +163,22 @@ impl Engine {
         task: &TaskId,
         header: &Header,
     ) -> Result<bool, EngineError> {
-        let mut range = IndexRange {
-            index_scope: IndexScope::Partition(task.partition()),
-            index: OUTBOX.to_owned(),
-            after: time_key(header.created_at),
-            before: Some(time_key(header.changed_at.after(Span::from_millis(1)))),
-            limit: BATCH_MAX,
-            reverse: true,
-        };
+        let times = (time_key(header.created_at), time_key(header.changed_at.after(Span(1))));
+        let all = IndexRange::first_page(task.partition(), OUTBOX).between(times);
+        let mut next = Some(IndexRange { reverse: true, ..all });
         // Only a notification's ID is an event number.
         let is_own = |member: &String| {
             parse_outbox_member(member)
                 .is_some_and(|(_, of, id)| of == *task && id.parse::<u64>().is_ok())
         };
-        loop {
-            let mut page = self.store().read_ranges(std::slice::from_ref(&range)).await?.concat();
-            let found = page.iter().any(is_own);
-            if found || page.len() < BATCH_MAX {
-                return Ok(found);
+        while let Some(range) = next {
+            let page = self.read_page(&range).await?;
+            if page.iter().any(is_own) {
+                return Ok(true);
             }
-            range.before = page.pop();
+            next = range.next_page(&page);
         }
+        Ok(false)
     }
 
     async fn note_failure(

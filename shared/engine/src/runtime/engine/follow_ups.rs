@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::batch::command_for;
 use standfast_domain::commit::stage::Wake;
-use standfast_domain::commit::{IndexChange, IndexScope, Scope};
+use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::rules::Command;
@@ -78,10 +78,7 @@ impl Engine {
     /// Runs the follow-up that the task's header requires: opening, completion checks, ending or
     /// index cleanup.
     pub async fn continue_task(&self, task: &TaskId) -> Result<bool, EngineError> {
-        let records = self.read(task, &[Key::Header]).await?;
-        let Some(Some(Record::Header(header))) = records.get(&Key::Header) else {
-            return Ok(false);
-        };
+        let Some(header) = &self.read_header(task).await? else { return Ok(false) };
         if header.cascade.is_some() {
             self.cascade(task).await?;
         }
@@ -124,33 +121,15 @@ impl Engine {
 
     /// Lists the steps of a task that have a claim.
     pub async fn claimed_steps(&self, task: &TaskId) -> Result<Vec<StepId>, EngineError> {
-        let mut steps = Vec::new();
-        let mut after = index::step_member(task, None);
-        let before = format!("{task}{}", char::from(index::SEPARATOR.as_bytes()[0] + 1));
-        loop {
-            let range = IndexRange {
-                index_scope: IndexScope::Partition(task.partition()),
-                index: index::CLAIMS.to_owned(),
-                after: after.clone(),
-                before: Some(before.clone()),
-                limit: BATCH_MAX,
-                reverse: false,
-            };
-            let page = self.core.store.read_ranges(&[range]).await?.pop().unwrap_or_default();
-            let Some(last) = page.last() else { return Ok(steps) };
-            after.clone_from(last);
-            let entries = page.iter().filter_map(|member| index::ClaimEntry::parse(member));
-            steps.extend(entries.map(|entry| entry.step));
-        }
+        let range = IndexRange::of_task(task, index::CLAIMS);
+        self.read_members(vec![range], |member| Some(index::ClaimEntry::parse(member)?.step)).await
     }
 
     /// Wakes workers for all unclaimed ready steps of a task.
     async fn wake_task(&self, task: &TaskId) -> Result<(), EngineError> {
-        let records = self.read(task, &[Key::Header, Key::Gate]).await?;
-        let Some(Some(Record::Header(header))) = records.get(&Key::Header) else { return Ok(()) };
-        let epoch = match records.get(&Key::Gate) {
-            Some(Some(Record::Gate(gate))) => gate.epoch,
-            _ => Gate::default().epoch,
+        let view = self.view(task, &[Key::Header, Key::Gate]).await?;
+        let (Ok(header), Ok(Gate { epoch, .. })) = (view.header(), view.gate()) else {
+            return Ok(());
         };
         for names in self.step_ids(task, header).await?.chunks(BATCH_MAX) {
             let steps: Vec<Key> = names.iter().cloned().map(Key::Step).collect();

@@ -73,23 +73,6 @@ impl Engine {
         });
         self.visit_ranges(Vec::from_iter(ranges), visit).await
     }
-
-    /// Calls `visit` with every member of some ranges, page by page.
-    pub(crate) async fn visit_ranges(
-        &self,
-        mut ranges: Vec<IndexRange>,
-        mut visit: impl FnMut(&str),
-    ) -> Result<(), EngineError> {
-        while !ranges.is_empty() {
-            let pages = self.store().read_ranges(&ranges).await?;
-            pages.iter().flatten().for_each(|member| visit(member));
-            let full = ranges.into_iter().zip(pages).filter(|(r, page)| page.len() == r.limit);
-            let next =
-                |(range, mut page): (_, Vec<_>)| Some(IndexRange { after: page.pop()?, ..range });
-            ranges = full.filter_map(next).collect();
-        }
-        Ok(())
-    }
 }
 
 /// Returns the distinct partitions of some tasks.

@@ -203,8 +203,7 @@ impl Engine {
         at: &Attempt,
         delay: Span,
     ) -> Result<(), EngineError> {
-        let claim = self.read_each(&[(task.clone(), Key::Claim(at.step.clone()))]).await?.pop();
-        if let Some(Some(Record::Claim(claim))) = claim
+        if let Some(claim) = self.read_claim(task, &at.step).await?
             && (claim.attempt, &claim.worker) == (at.attempt, &at.worker)
             && let Some(limit) = claim.permit.as_ref().and_then(|it| it.limit(LimitKind::Rate))
         {

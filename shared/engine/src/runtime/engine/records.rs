@@ -6,7 +6,7 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::record::{Claim, Header, Key, Record};
 use standfast_domain::state::view::View;
 
 use super::Engine;
@@ -22,20 +22,8 @@ impl Engine {
         task: &TaskId,
         keys: &[Key],
     ) -> Result<BTreeMap<Key, Option<Record>>, EngineError> {
-        let mut records = BTreeMap::new();
-        for part in keys.chunks(BATCH_MAX) {
-            let scope = Scope::Task(task.clone());
-            let load = LoadRequest { scope, fields: part.iter().map(Key::field).collect() };
-            let loaded = self.core.load(&[load], READ_RETRY_TIMEOUT).await?;
-            for (key, stored) in part.iter().zip(loaded.into_iter().flatten()) {
-                let record = stored
-                    .map(|stored| Record::decode(key, &stored.bytes))
-                    .transpose()
-                    .map_err(|error| StoreError::Corrupt(error.to_string()))?;
-                records.insert(key.clone(), record);
-            }
-        }
-        Ok(records)
+        let wants = Vec::from_iter(keys.iter().map(|key| (task.clone(), key.clone())));
+        Ok(keys.iter().cloned().zip(self.read_each(&wants).await?).collect())
     }
 
     /// Reads one record of each of several tasks, in their order.
@@ -43,6 +31,15 @@ impl Engine {
         &self,
         wants: &[(TaskId, Key)],
     ) -> Result<Vec<Option<Record>>, EngineError> {
+        Ok(self.read_versioned(wants).await?.into_iter().map(|it| Some(it?.0)).collect())
+    }
+
+    /// Like [`Self::read_each`], with the versions that a commit has to guard.
+    #[boxed]
+    async fn read_versioned(
+        &self,
+        wants: &[(TaskId, Key)],
+    ) -> Result<Vec<Option<(Record, CommitId)>>, EngineError> {
         let mut records = Vec::with_capacity(wants.len());
         for part in wants.chunks(BATCH_MAX) {
             let load = |same: &[(TaskId, Key)]| LoadRequest {
@@ -52,11 +49,53 @@ impl Engine {
             let loads = Vec::from_iter(part.chunk_by(|a, b| a.0 == b.0).map(load));
             let loaded = self.core.load(&loads, READ_RETRY_TIMEOUT).await?;
             for ((_, key), stored) in part.iter().zip(loaded.into_iter().flatten()) {
-                let record = stored.map(|stored| Record::decode(key, &stored.bytes)).transpose();
-                records.push(record.map_err(|error| StoreError::Corrupt(error.to_string()))?);
+                let record =
+                    stored.map(|it| Record::decode(key, &it.bytes).map(|own| (own, it.version)));
+                records.push(
+                    record.transpose().map_err(|error| StoreError::Corrupt(error.to_string()))?,
+                );
             }
         }
         Ok(records)
+    }
+
+    /// Reads the header of a task, without checking permissions.
+    pub async fn read_header(&self, task: &TaskId) -> Result<Option<Header>, EngineError> {
+        Ok(self.read_headers(vec![task.clone()]).await?.pop().and_then(|(_, header)| header))
+    }
+
+    /// Reads the claim of a step, if it has one.
+    pub async fn read_claim(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+    ) -> Result<Option<Claim>, EngineError> {
+        self.query(task, |view| Ok(view.claim(step)?.cloned())).await
+    }
+
+    /// Pairs each task with its header, if it exists.
+    #[boxed]
+    pub(crate) async fn read_headers(
+        &self,
+        tasks: Vec<TaskId>,
+    ) -> Result<Vec<(TaskId, Option<Header>)>, EngineError> {
+        let wants = Vec::from_iter(tasks.into_iter().map(|task| (task, Key::Header)));
+        let found = self.read_each(&wants).await?.into_iter().zip(wants);
+        let pair = |(record, (task, _))| match record {
+            Some(Record::Header(header)) => (task, Some(header)),
+            _ => (task, None),
+        };
+        Ok(found.map(pair).collect())
+    }
+
+    /// Returns those of some tasks whose headers exist and are wanted.
+    pub(crate) async fn tasks_where(
+        &self,
+        tasks: Vec<TaskId>,
+        is_wanted: impl Fn(&Header) -> bool,
+    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+        let found = self.read_headers(tasks).await?.into_iter();
+        Ok(found.filter_map(|(task, header)| Some((task, header.filter(&is_wanted)?))).collect())
     }
 
     /// Reads records into a view for domain functions.
@@ -119,8 +158,9 @@ impl Engine {
         let locate = |key: Key| (key.other_task().unwrap_or(view.task()).clone(), key);
         let mut wants = Vec::from_iter(keys.into_iter().map(locate));
         wants.sort_by_key(|(task, _)| task != view.task()); // its own records in one snapshot
-        for (record, (_, key)) in self.read_each(&wants).await?.into_iter().zip(wants) {
-            view.load(key, record, None);
+        for (found, (_, key)) in self.read_versioned(&wants).await?.into_iter().zip(wants) {
+            let (record, version) = found.unzip();
+            view.load(key, record, version);
         }
         Ok(())
     }
@@ -169,28 +209,44 @@ impl Engine {
         .await
     }
 
+    /// Reads one page of an index.
+    pub async fn read_page(&self, range: &IndexRange) -> Result<Vec<String>, EngineError> {
+        Ok(self.store().read_ranges(std::slice::from_ref(range)).await?.pop().unwrap_or_default())
+    }
+
+    /// Calls `visit` with every member of some ranges, page by page.
+    pub(crate) async fn visit_ranges(
+        &self,
+        mut ranges: Vec<IndexRange>,
+        mut visit: impl FnMut(&str),
+    ) -> Result<(), EngineError> {
+        while !ranges.is_empty() {
+            let pages = self.store().read_ranges(&ranges).await?;
+            pages.iter().flatten().for_each(|member| visit(member));
+            let read = ranges.into_iter().zip(pages);
+            ranges = read.filter_map(|(range, page)| range.next_page(&page)).collect();
+        }
+        Ok(())
+    }
+
+    /// Reads all pages of some ranges, and returns the members that `parse` accepts.
+    pub(crate) async fn read_members<T>(
+        &self,
+        ranges: Vec<IndexRange>,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Vec<T>, EngineError> {
+        let mut members = Vec::new();
+        self.visit_ranges(ranges, |member| members.extend(parse(member))).await?;
+        Ok(members)
+    }
+
     /// Reads all members of an index of the installation.
     pub(crate) async fn installation_members(
         &self,
         index: &str,
     ) -> Result<Vec<String>, EngineError> {
-        let mut members: Vec<String> = Vec::new();
-        loop {
-            let range = IndexRange {
-                index_scope: IndexScope::Installation,
-                index: index.to_owned(),
-                after: members.last().cloned().unwrap_or_default(),
-                before: None,
-                limit: BATCH_MAX,
-                reverse: false,
-            };
-            let page = self.core.store.read_ranges(&[range]).await?.pop().unwrap_or_default();
-            let last = page.len() < BATCH_MAX;
-            members.extend(page);
-            if last {
-                return Ok(members);
-            }
-        }
+        let all = IndexRange::of(IndexScope::Installation, index);
+        self.read_members(vec![all], |member| Some(member.to_owned())).await
     }
 
     /// Creates an empty commit with a new ID.

@@ -21,7 +21,7 @@ pub(super) fn crash_points(batch: &TaskBatch, moment: CommitStage) {
     for request in &batch.requests {
         let [before, stored, woken] = match &request.command {
             Command::Submit(_) => ["submit.before", "submit.stored", "submit.woken"].map(Some),
-            Command::ClaimStep { .. } => [Some("claim.before"), Some("claim.stored"), None],
+            Command::ClaimStep(_) => [Some("claim.before"), Some("claim.stored"), None],
             Command::RecordIntent { .. } => [Some("intent.before"), Some("intent.stored"), None],
             Command::ConfirmEffect { .. } => [Some("receipt.before"), Some("receipt.stored"), None],
             Command::CompleteAttempt { .. } => {

@@ -29,7 +29,7 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
                 let own = wants.into_iter().chain(input_keys(view, &command));
                 let own = own.chain(started_calls(&command).iter().flat_map(claim_keys));
                 let claims = claim.is_some()
-                    || matches!(command, Command::ClaimStep { .. })
+                    || matches!(command, Command::ClaimStep(_))
                     || !started_calls(&command).is_empty();
                 let own = own.chain(claims.then(|| lease_keys(view)).into_iter().flatten());
                 let records = match (claim, &stayed) {
@@ -73,7 +73,7 @@ fn started_calls(command: &Command) -> &[StepId] {
 
 fn claimed_step(command: &Command) -> Option<StepId> {
     match command {
-        Command::ClaimStep { step, .. } => Some(step.clone()),
+        Command::ClaimStep(claim) => Some(claim.step.clone()),
         _ => None,
     }
 }
