@@ -11,7 +11,6 @@ mod folder;
 mod markers;
 mod outage;
 mod pins;
-mod records;
 mod s3;
 mod upload;
 mod workspace;
@@ -36,7 +35,6 @@ use tokio_util::sync::CancellationToken;
 pub use self::backup::{Backup, BackupError, Manifest};
 pub use self::copy::CopyCounts;
 use self::outage::OutageMonitor;
-pub(crate) use self::records::BlobBackedStore;
 pub use self::workspace::WorkspaceObjects;
 
 /// Bytes that are read and hashed at a time.

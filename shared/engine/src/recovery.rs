@@ -84,7 +84,6 @@ impl Engine {
     /// Compares the store with the recovery log, and keeps that log from now on.
     #[boxed]
     pub async fn start_recovery_log(&self, blobs: &BlobStore) {
-        self.core.large_records.attach(blobs);
         self.core.archives.attach(blobs);
         self.core.recovery.enable();
         let (mut detector, mut writer) = (detection::Detector::default(), log::Writer::default());

@@ -31,7 +31,7 @@ struct StubLoad<'a> {
 impl ArchivingStore {
     /// Loads each task's marker atomically with its records, so a stub is never taken for a task
     /// that lacks them.
-    pub(super) async fn load_records(
+    pub async fn load_records(
         &self,
         loads: &[LoadRequest],
     ) -> Result<(Time, Vec<Vec<Option<StoredRecord>>>), StoreError> {
@@ -101,7 +101,7 @@ impl ArchivingStore {
     }
 
     /// A stub has no events, so only an empty page requires checking for an archive.
-    pub(super) async fn load_events(
+    pub async fn load_events(
         &self,
         task: &TaskId,
         from: u64,

@@ -13,7 +13,7 @@ use crate::ports::StoreError;
 const ATTEMPTS_MAX: usize = 8;
 
 impl ArchivingStore {
-    pub(super) async fn commit_guarded(
+    pub async fn commit_guarded(
         &self,
         commits: &[Commit],
     ) -> Result<(Time, Vec<CommitResult>), StoreError> {

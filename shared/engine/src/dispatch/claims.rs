@@ -189,7 +189,6 @@ impl ClaimService {
         handlers: Arc<dyn HandlerCatalog>,
         registry: Arc<WorkerRegistry>,
     ) -> Self {
-        engine.core.large_records.attach(&blobs);
         engine.core.archives.attach(&blobs);
         Self { engine, blobs, handlers, registry }
     }

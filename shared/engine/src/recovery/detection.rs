@@ -147,7 +147,7 @@ async fn begin(
 
 /// Returns the time of the latest logged counter that the store lacks.
 async fn last_lost_write(engine: &Engine) -> Result<Option<Time>, StoreError> {
-    let open = list_open(engine.core.large_records.blobs()?).await?;
+    let open = list_open(engine.core.blobs()?).await?;
     if open.is_empty() {
         engine.core.recovery.needs_segment.store(true, Ordering::Relaxed);
     }
@@ -160,7 +160,7 @@ async fn lost_in(
     id: &SegmentId,
     files: &[String],
 ) -> Result<Option<Time>, StoreError> {
-    let (blobs, field) = (engine.core.large_records.blobs()?, id.counter_field());
+    let (blobs, field) = (engine.core.blobs()?, id.counter_field());
     let Some(last) = files.last() else { return Ok(None) };
     let logged = Counters::read(blobs, last).await?.unwrap_or_default().counters;
     let load = |home: &u8| LoadRequest { scope: Home(*home).scope(), fields: vec![field.clone()] };

@@ -104,7 +104,7 @@ impl Writer {
             counter: 0,
             logged: Counters::default(),
         });
-        let (is_new, blobs) = (segment.logged.is_empty(), engine.core.large_records.blobs()?);
+        let (is_new, blobs) = (segment.logged.is_empty(), engine.core.blobs()?);
         let mut homes = Home::all(engine);
         homes.retain(|it| {
             is_new || *it == Home::INSTALLATION || changed.iter().any(|own| own.number() == it.0)
@@ -133,7 +133,7 @@ impl Writer {
     }
 
     async fn close_others(&mut self, engine: &Engine, now: Time) -> Result<(), StoreError> {
-        let blobs = engine.core.large_records.blobs()?;
+        let blobs = engine.core.blobs()?;
         let mut due = list_open(blobs).await?;
         due.retain(|id, _| {
             Some(id) == self.previous.as_ref() || now.since(id.started_at) > ABANDONED_AGE
@@ -268,8 +268,7 @@ impl Engine {
     }
 
     fn log_waits_only_for_blobs(&self) -> bool {
-        self.core.recovery.has_counters.load(Ordering::Relaxed)
-            || self.core.large_records.blobs().is_ok_and(|it| it.is_unavailable())
+        self.core.recovery.has_counters.load(Ordering::Relaxed) || self.core.has_blob_outage()
     }
 
     /// Flushes the log, with a timeout, and leaves the promotion check. Call it before exiting.

@@ -56,7 +56,7 @@ impl Engine {
         let timeline = self.timeline().await?;
         let from = Time(recovery.since.0.saturating_sub_unsigned(CLOCK_MARGIN.0));
         let (lines, start) =
-            read_since(self.core.large_records.blobs()?, from).await.map_err(StoreError::from)?;
+            read_since(self.core.blobs()?, from).await.map_err(StoreError::from)?;
         let outcomes = outcomes(lines.iter().flat_map(|line| &line.entries));
         let (mut work, mut undone) = (Vec::new(), BTreeSet::new());
         for line in &lines {
@@ -223,7 +223,7 @@ impl Engine {
         logged: Option<&Payload>,
     ) -> Result<Option<Payload>, StoreError> {
         let Some(Payload::Blob { name, .. }) = logged else { return Ok(logged.cloned()) };
-        match self.core.large_records.blobs()?.get(name).await {
+        match self.core.blobs()?.get(name).await {
             Ok(json) if json.len() > OUTPUT_INLINE_BYTES_MAX => Ok(logged.cloned()),
             Ok(json) => Ok(serde_json::from_slice(&json).ok().map(Payload::Inline)),
             Err(BlobError::Missing(_)) => Ok(None),

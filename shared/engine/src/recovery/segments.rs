@@ -178,7 +178,7 @@ impl Engine {
         id: &SegmentId,
         files: &[String],
     ) -> Result<(), StoreError> {
-        let blobs = self.core.large_records.blobs()?;
+        let blobs = self.core.blobs()?;
         // If a file is missing, another process has joined them already.
         if let Some(parts) = read_all(blobs, files).await?.into_iter().collect::<Option<Vec<_>>>() {
             let lines = parts.iter().flat_map(|part| {
@@ -200,7 +200,7 @@ impl Engine {
         if !self.core.recovery.is_enabled() || self.store_pause().await.is_some() {
             return Ok(());
         }
-        let (blobs, now) = (self.core.large_records.blobs()?, self.now().await?);
+        let (blobs, now) = (self.core.blobs()?, self.now().await?);
         let closed = list(blobs, CLOSED).await.map_err(StoreError::from)?;
         let mut expired = Vec::from_iter(closed.into_keys());
         expired.retain(|it| now.since(it.started_at) > RETENTION);

@@ -23,7 +23,7 @@ use tokio::sync::{broadcast, mpsc, watch};
 
 use self::limiter::Limiter;
 use crate::archive::ArchivingStore;
-use crate::blobs::BlobBackedStore;
+use crate::blobs::BlobStore;
 use crate::installation::webhooks::KnownWebhooks;
 use crate::ports::crash;
 use crate::ports::{
@@ -31,6 +31,7 @@ use crate::ports::{
     Topic,
 };
 use crate::recovery::RecoveryState;
+use crate::runtime::blob_backed_store::BlobBackedStore;
 use crate::runtime::cancel_notices;
 use crate::runtime::drivers::ActiveDrivers;
 use crate::runtime::labeled_counter::LabeledCounter;
@@ -131,7 +132,6 @@ impl EngineCounters {
 
 pub(crate) struct EngineCore {
     pub store: Arc<dyn Store>,
-    pub large_records: Arc<BlobBackedStore>,
     pub archives: Arc<ArchivingStore>,
     pub store_monitor: Arc<StoreMonitor>,
     pub broker: Arc<dyn Broker>,
@@ -176,10 +176,8 @@ impl EngineCore {
         let noted = MonitoredStore { store, clock: clock.clone(), monitor: standing.clone() };
         // Outside the monitor, so that a blob outage is not reported as one of the store.
         let archives = Arc::new(ArchivingStore::new(Arc::new(noted), clock.clone(), ids.clone()));
-        let large_records = Arc::new(BlobBackedStore::new(archives.clone()));
         let core = Self {
-            store: large_records.clone(),
-            large_records,
+            store: Arc::new(BlobBackedStore::new(archives.clone())),
             archives,
             store_monitor: standing,
             result_notices: ResultNotices::start(NoticeKind::RESULTS, broker.clone(), ids.clone()),
@@ -223,6 +221,15 @@ impl EngineCore {
 
     pub fn random(&self) -> [u8; 16] {
         self.ids.random()
+    }
+
+    pub fn blobs(&self) -> Result<&BlobStore, StoreError> {
+        self.archives.blobs()
+    }
+
+    /// Returns whether the blob store has failed and not yet recovered.
+    pub fn has_blob_outage(&self) -> bool {
+        self.blobs().is_ok_and(BlobStore::is_unavailable)
     }
 
     pub fn commit_id(&self) -> CommitId {
@@ -411,9 +418,7 @@ impl EngineCore {
         let waited = self.clock.monotonic().saturating_sub(start);
         match error {
             // Waiting for the blob store would hold up the other tasks of a lane.
-            StoreError::Unavailable(_)
-                if waited < retry_timeout && !self.large_records.is_unavailable() =>
-            {
+            StoreError::Unavailable(_) if waited < retry_timeout && !self.has_blob_outage() => {
                 self.clock.sleep(STORE_RETRY_PAUSE).await;
                 Ok(())
             }

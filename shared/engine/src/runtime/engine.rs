@@ -333,7 +333,7 @@ impl Engine {
 
     /// Returns the blob store, once it has been opened.
     pub fn blobs(&self) -> Option<&crate::blobs::BlobStore> {
-        self.core.large_records.blobs().ok()
+        self.core.blobs().ok()
     }
 
     pub fn broker(&self) -> &dyn Broker {

@@ -170,7 +170,7 @@ impl Lane {
         let mut batches = self.group(inputs);
         while !batches.is_empty() {
             // During a blob outage, a task with large records must not fail its neighbours.
-            let waiting = match self.core.large_records.is_unavailable() {
+            let waiting = match self.core.has_blob_outage() {
                 true => batches.split_off(1),
                 false => Vec::new(),
             };

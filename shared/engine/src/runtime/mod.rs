@@ -1,5 +1,6 @@
 //! Executes commands: lanes, commits, the outbox and notifications between processes.
 
+mod blob_backed_store;
 pub(crate) mod broadcasts;
 pub mod cancel_notices;
 pub(crate) mod conflict;

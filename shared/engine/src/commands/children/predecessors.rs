@@ -232,10 +232,10 @@ async fn with_results_of(
     };
     let all = engine.query(task, add).await?;
     for (to, from) in all.blobs() {
-        engine.core.large_records.blobs()?.link(from, to).await.map_err(StoreError::from)?;
+        engine.core.blobs()?.link(from, to).await.map_err(StoreError::from)?;
     }
     if all.workspace.is_some() {
-        let blobs = engine.core.large_records.blobs()?;
+        let blobs = engine.core.blobs()?;
         blobs.link_workspace(task, child).await.map_err(StoreError::from)?;
     }
     Ok(all)

@@ -198,7 +198,7 @@ impl Engine {
         if json.len() <= OUTPUT_INLINE_BYTES_MAX {
             return Ok(Payload::Inline(output));
         }
-        let blobs = self.core.large_records.blobs()?;
+        let blobs = self.core.blobs()?;
         let blob = blobs.put(task, json.into()).await.map_err(StoreError::from)?;
         Ok(Payload::Blob { name: blob.name, bytes: blob.bytes, sha256: blob.sha256 })
     }

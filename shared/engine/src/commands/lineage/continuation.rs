@@ -59,7 +59,7 @@ impl Engine {
             submission.prewritten = true;
         }
         if has_workspace {
-            let blobs = self.core.large_records.blobs()?;
+            let blobs = self.core.blobs()?;
             blobs.link_workspace(task, next).await.map_err(StoreError::from)?;
         }
         self.create(next, submission, Principal::system(), Vec::new()).await.map(drop)

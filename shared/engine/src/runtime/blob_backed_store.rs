@@ -4,7 +4,7 @@
 //! and forks work the same at every size.
 
 use std::borrow::Cow;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,7 +18,8 @@ use standfast_domain::state::format::FORMAT;
 use standfast_domain::state::record::{Key, Record};
 use standfast_domain::time::Time;
 
-use super::{BlobError, BlobStore};
+use crate::archive::ArchivingStore;
+use crate::blobs::BlobError;
 use crate::ports::{
     IndexRange, LoadRequest, Replication, ScopeContents, Store, StoreError, StoreHealth,
 };
@@ -29,36 +30,19 @@ const VALUE_BYTES_MAX: usize = OUTPUT_INLINE_BYTES_MAX + 64;
 /// the limit is high enough that only run-time data can exceed it, never a submitted plan.
 const DEFINITION_BYTES_MAX: usize = 2 * PLAN_BYTES_MAX;
 
-/// A store that moves large records to blobs, and serves [`Key::Blob`].
+/// A store that moves large records to blobs, serves [`Key::Blob`], and reads archived tasks.
 pub(crate) struct BlobBackedStore {
-    store: Arc<dyn Store>,
-    /// Set after the engine has started, because opening the blobs needs the installation's ID.
-    blobs: OnceLock<BlobStore>,
+    archives: Arc<ArchivingStore>,
 }
 
 impl BlobBackedStore {
-    pub fn new(store: Arc<dyn Store>) -> Self {
-        Self { store, blobs: OnceLock::new() }
-    }
-
-    pub fn attach(&self, blobs: &BlobStore) {
-        self.blobs.get_or_init(|| blobs.clone());
-    }
-
-    pub fn blobs(&self) -> Result<&BlobStore, StoreError> {
-        let error =
-            || StoreError::Unavailable("this process has not opened the blob store".to_owned());
-        self.blobs.get().ok_or_else(error)
-    }
-
-    /// Returns whether the blob store has failed and not yet recovered.
-    pub fn is_unavailable(&self) -> bool {
-        self.blobs.get().is_some_and(BlobStore::is_unavailable)
+    pub fn new(archives: Arc<ArchivingStore>) -> Self {
+        Self { archives }
     }
 
     /// Returns `None` for a missing or damaged blob, which must not fail other tasks' reads.
     async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        let blobs = self.blobs()?;
+        let blobs = self.archives.blobs()?;
         match blobs.unless_unavailable(blobs.get(name)).await {
             Ok(bytes) => Ok(name.ends_with(&hex::encode(Sha256::digest(&bytes))).then_some(bytes)),
             Err(BlobError::Missing(_)) => Ok(None),
@@ -85,7 +69,7 @@ impl BlobBackedStore {
                 if is_large(write)
                     && let Some(bytes) = write.1.take()
                 {
-                    let blobs = self.blobs()?;
+                    let blobs = self.archives.blobs()?;
                     let blob = blobs.unless_unavailable(blobs.put(task, bytes.into())).await?;
                     write.1 = Some([Record::IN_BLOB, blob.name.as_bytes()].concat());
                 }
@@ -118,7 +102,7 @@ impl Store for BlobBackedStore {
         &self,
         loads: &[LoadRequest],
     ) -> Result<(Time, Vec<Vec<Option<StoredRecord>>>), StoreError> {
-        let (now, mut loaded) = self.store.load(loads).await?;
+        let (now, mut loaded) = self.archives.load_records(loads).await?;
         for (load, records) in loads.iter().zip(&mut loaded) {
             self.restore(records).await?;
             for (field, record) in load.fields.iter().zip(records) {
@@ -137,7 +121,7 @@ impl Store for BlobBackedStore {
         if commits.iter().any(|commit| commit.writes.iter().any(is_large)) {
             Box::pin(self.move_out(commits.to_mut())).await?;
         }
-        let (now, mut results) = self.store.commit(&commits).await?;
+        let (now, mut results) = self.archives.commit_guarded(&commits).await?;
         for result in &mut results {
             // The commit is stored. A reference that remains is loaded again when it is needed.
             let _ = self.restore(&mut result.records).await;
@@ -151,34 +135,40 @@ impl Store for BlobBackedStore {
         from: u64,
         limit: usize,
     ) -> Result<Vec<Vec<u8>>, StoreError> {
-        self.store.read_events(scope, from, limit).await
+        match scope {
+            Scope::Task(task) => self.archives.load_events(task, from, limit).await,
+            Scope::Partition(_) | Scope::Installation => {
+                self.archives.store.read_events(scope, from, limit).await
+            }
+        }
     }
 
     async fn read_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
-        self.store.read_ranges(ranges).await
+        self.archives.store.read_ranges(ranges).await
     }
 
     async fn poll_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
-        self.store.poll_ranges(ranges).await
+        self.archives.store.poll_ranges(ranges).await
     }
 
     async fn count_entries(
         &self,
         indexes: &[(IndexScope, String)],
     ) -> Result<Vec<u64>, StoreError> {
-        self.store.count_entries(indexes).await
+        self.archives.store.count_entries(indexes).await
     }
 
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError> {
-        self.store.erase(task, limit).await
+        self.archives.store.erase(task, limit).await
     }
 
     async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
-        self.store.erase_remains(task).await
+        self.archives.store.erase_remains(task).await
     }
 
+    /// Returns the stored records, which for an archived task are those of its stub.
     async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
-        self.store.read_records(scope).await
+        self.archives.store.read_records(scope).await
     }
 
     async fn replace(
@@ -187,26 +177,26 @@ impl Store for BlobBackedStore {
         guard: &Guard,
         contents: &ScopeContents,
     ) -> Result<bool, StoreError> {
-        self.store.replace(scope, guard, contents).await
+        self.archives.store.replace(scope, guard, contents).await
     }
 
     fn replication(&self) -> Option<&dyn Replication> {
-        self.store.replication()
+        self.archives.store.replication()
     }
 
     fn generation(&self) -> u64 {
-        self.store.generation()
+        self.archives.store.generation()
     }
 
     async fn memory_used_percent(&self) -> Option<u8> {
-        self.store.memory_used_percent().await
+        self.archives.store.memory_used_percent().await
     }
 
     async fn now(&self) -> Result<Time, StoreError> {
-        self.store.now().await
+        self.archives.store.now().await
     }
 
     async fn health(&self) -> Result<StoreHealth, StoreError> {
-        self.store.health().await
+        self.archives.store.health().await
     }
 }
