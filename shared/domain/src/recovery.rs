@@ -8,9 +8,9 @@ use crate::error::DecideError;
 use crate::flow::once::{OnceKey, OnceRecord};
 use crate::ids::{HandlerName, Principal, StepId, TaskId};
 use crate::plan::EffectClass;
-use crate::state::ledger::{Entry, EntryStatus};
+use crate::state::ledger::EntryStatus;
 use crate::state::record::{Effect, Key, Payload, Record, StopMode};
-use crate::state::view::View;
+use crate::state::view::{View, request_id};
 use crate::time::Time;
 
 /// Stands for the unknown worker that may have sent an effect in the lost period.
@@ -182,12 +182,17 @@ impl LoggedEffect {
         Ok(Some(Self { id, job, fork, handler, request_sha256, receipt: None, is_idempotent }))
     }
 
-    /// Returns true if it is idempotent, and the ledger of a view's job has it under its key.
-    pub fn is_resent(&self, view: &View) -> Result<bool, DecideError> {
-        let is_same = |it: &Entry| {
-            it.status != EntryStatus::NotSent && it.request_sha256 == self.request_sha256
-        };
-        Ok(self.is_idempotent && view.entry_of_key(&self.id.key)?.is_some_and(is_same))
+    /// Returns true if the ledger of a view's job accounts for it. That has an idempotent effect
+    /// under its key, and any other in an entry that stands for it.
+    pub fn is_in_ledger(&self, view: &View) -> Result<bool, DecideError> {
+        if self.is_idempotent {
+            let entry =
+                view.entry_of_key(&self.id.key)?.filter(|it| it.status != EntryStatus::NotSent);
+            return Ok(entry.is_some_and(|it| it.request_sha256 == self.request_sha256));
+        }
+        let request = request_id(&self.handler, &self.id.name, &self.request_sha256);
+        let identical = view.all_identical(&view.job()?, &request)?;
+        Ok(identical.iter().any(|it| it.lost_key.as_ref() == Some(&self.id.key)))
     }
 
     /// Returns true if a step's effect has taken its place.
@@ -198,7 +203,7 @@ impl LoggedEffect {
         name: &str,
     ) -> Result<bool, DecideError> {
         if self.is_idempotent {
-            return Ok(view.effect_key(step, name)? == self.id.key && self.is_resent(view)?);
+            return Ok(view.effect_key(step, name)? == self.id.key && self.is_in_ledger(view)?);
         }
         Ok(view.effects(step)?.get(name).is_some_and(|it| {
             (it.is_confirmed() || it.is_open())

@@ -126,6 +126,9 @@ pub struct Entry {
     /// True if stored data leaves open whether another step has used its receipt.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_doubtful: bool,
+    /// The key of the effect that it stands for, if a restore has lost that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_key: Option<String>,
     /// The step that undoes it, once there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<(TaskId, StepId)>,

@@ -120,7 +120,7 @@ pub(crate) async fn execute_rewind(
                         .check_turn_rewind(task, turn, request.to == RewindTarget::Failed)
                         .await?;
                 }
-                if plan.tasks.iter().any(|it| it.choice == TasksChoice::Keep) {
+                if plan.tasks.iter().any(|it| it.choice != TasksChoice::Stop) {
                     engine.check_copy(task, CommandRejection::RewindRefused).await?;
                 }
                 let expiring = engine.check_rewound_tasks(task, &header, &plan).await?;

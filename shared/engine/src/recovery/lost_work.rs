@@ -197,14 +197,11 @@ impl Engine {
     ) -> Result<(), EngineError> {
         // An earlier pass may not have had its outcome.
         let mut changes = Vec::from_iter(outcome.map(|_| IndexChange::remove(index_entry(effect))));
-        let is_known = match effect.is_idempotent {
-            // A lost task may have resent an effect that the rest of its job knows.
-            true => {
-                self.query(&effect.id.task, |view| effect.is_resent(view)).await?
-                    || self.query(&effect.job, |view| effect.is_resent(view)).await?
-            }
-            false => self.query(&effect.id.task, |view| effect.id.is_known_to(view)).await?,
-        };
+        let is_recorded = |view: &View| Ok(!effect.is_idempotent && effect.id.is_known_to(view)?);
+        // Another task of its job may account for it, also if its own task is lost.
+        let is_known = self.query(&effect.id.task, is_recorded).await?
+            || self.query(&effect.id.task, |view| effect.is_in_ledger(view)).await?
+            || self.query(&effect.job, |view| effect.is_in_ledger(view)).await?;
         if !is_known && outcome != Some(None) {
             let receipt = outcome.flatten().or(effect.receipt.as_ref()).cloned();
             changes

@@ -199,3 +199,23 @@ async fn a_fork_holds_a_changed_credit_that_its_source_is_still_sending() {
     assert!(fork.task.claims_nothing().await);
     assert_eq!(fork.task.status("credit").await, "effect_changed");
 }
+
+#[tokio::test]
+async fn a_fork_holds_a_changed_payment_whose_receipt_only_a_kept_task_has_taken() {
+    let mut parent = Function::begin().await;
+    let mut kept = parent.child("order", json!({}), "all").await;
+    kept.call("first", json!({ "usd": 5 }), json!({}), json!({})).await;
+    let claim = kept.task.claim("first").await;
+    let intent = json!({ "class": "irreversible", "request": { "usd": 5 } });
+    kept.task.report(&claim, "effects/pay", intent).await;
+    kept.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
+    let failed = json!({ "status": "failed", "class": "permanent", "message": "no receipt mail" });
+    kept.task.complete(&claim, failed).await;
+
+    parent.task.rewind(json!({ "to": "start", "all_tasks": "keep" })).await;
+    let mut parent = Function::claim(&parent.task).await;
+    parent.mark("start").await;
+    assert_eq!(kept.pay("second", 5).await["do"], "kept");
+    let mut fork = parent.fork(json!({})).await;
+    fork.assert_payment_is_held(9).await;
+}

@@ -528,3 +528,24 @@ async fn deleting_all_tasks_of_a_job_leaves_nothing_of_its_ledger() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_new_task_with_the_id_of_a_deleted_source_does_not_stand_for_it() {
+    let options = json!({ "idempotency_key": "order-1" });
+    let mut source = Function::start(options.clone()).await;
+    source.mark("start").await;
+    let mut child = source.child("child", json!({}), "all").await;
+    child.pay("pay", 5).await;
+    child.finish().await;
+    child.task.idle().await;
+    let fork = Function::claim(&source.task.fork(json!({})).await).await;
+    source.finish().await;
+    fork.finish().await;
+    assert!(source.purge().await);
+
+    let main = json!([{ "id": "main", "uses": "other", "function": true }]);
+    let plan = with(json!({ "kind": "test", "steps": main, "wait_for_handlers": true }), options);
+    assert_eq!(source.task.submit(plan).await.task, source.task.task);
+    let response = fork.task.send("own", "POST", "rewind/plan", json!({ "to": "start" })).await;
+    assert!(response.json()["detail"].to_string().contains("has been deleted"));
+}

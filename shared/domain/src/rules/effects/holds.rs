@@ -5,12 +5,11 @@ use super::requests;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::EffectClass;
-use crate::recovery::LOST_WORKER;
 use crate::state::hold::{ComparedRequests, HeldEffect, Hold, HoldReason};
 use crate::state::ledger::StoredOrigin;
 use crate::state::ledger::{EarlierEffect, Entry, EntryStatus, Role, Sender};
 use crate::state::record::{
-    Definition, Effect, Key, MAIN_EFFECT, Payload, Record, StepState, is_declared, sender_of,
+    Definition, Effect, MAIN_EFFECT, Payload, StepState, is_declared, sender_of,
 };
 use crate::state::view::View;
 use crate::time::{Span, Time};
@@ -95,7 +94,7 @@ pub(super) fn of_repeat(
     );
     let mut hold = Hold::new(HoldReason::EffectChanged, message, now);
     hold.repeats = Some(Box::new(earlier));
-    if let Some(key) = lost_key(view, entry)? {
+    if let Some(key) = entry.lost_key.as_ref().filter(|_| entry.status == EntryStatus::Open) {
         hold.message += &format!(" before the store went back in time, with key {key}");
     }
     let advice = hold.repeat_advice(view.task(), has_receipt);
@@ -105,16 +104,6 @@ pub(super) fn of_repeat(
         false => requests::of_entry(view, entry)?,
     };
     with_requests(view, hold, new, (entry.key.clone(), entry.is_manual), shown)
-}
-
-/// Returns the key to look up for an entry that stands for a lost effect. Its own was never sent.
-fn lost_key<'v>(view: &'v View, entry: &Entry) -> Result<Option<&'v str>, DecideError> {
-    let is_lost = entry.status == EntryStatus::Open && entry.worker.as_str() == LOST_WORKER;
-    let Some(sender) = entry.sender().filter(|_| is_lost) else { return Ok(None) };
-    Ok(match view.get(&view.key_of(&sender.task, Key::Effects(sender.step.clone())))? {
-        Some(Record::Effects(effects)) => effects.get(&sender.name).and_then(Effect::lost_key),
-        _ => None,
-    })
 }
 
 /// Returns true for another request of another copy with sensitive values. A task masks only the

@@ -146,7 +146,7 @@ impl Candidate<'_> {
         Ok(Some(Match::Hold(Box::new((stand_in, Hold { effect: Some(effect), ..hold })))))
     }
 
-    /// Returns the lost effects of its handler or key, except those that a step has resent.
+    /// Returns the lost effects of its handler or key, except those that the ledger accounts for.
     fn related<'l>(
         &self,
         lost: &'l LostEffects,
@@ -159,7 +159,12 @@ impl Candidate<'_> {
         let ids = Vec::from_iter(resendable.map(|it| LedgerId::of_key(&it.id.key)));
         view.entries(&view.job()?, ids.iter())?;
         for effect in all {
-            related.extend((!effect.is_resent(view)?).then_some(effect));
+            // Only the same request could take the place of a lost effect a second time.
+            let may_be_entered =
+                effect.is_idempotent || effect.request_sha256 == self.intent.request_sha256;
+            if !(may_be_entered && effect.is_in_ledger(view)?) {
+                related.push(effect);
+            }
         }
         // Its own key is the best evidence.
         related.sort_by_key(|it| (it.id.key != key, it.id.intended_at));

@@ -6,6 +6,7 @@ use super::{Inheritance, definitions};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::Plan;
+use crate::rules::effects::ledger::untaken_entries;
 use crate::state::ledger::{Entry, Job, LedgerId};
 use crate::state::record::{Continuation, Effect, EffectStatus, Key, StepStatus};
 use crate::state::superseded::{ParentStep, ReplacedTasks, SupersededChildren};
@@ -99,7 +100,7 @@ impl Inheritance {
         let is_fork = self.forked_from.is_some();
         let mut scopes = task.rewound_scopes()?;
         scopes.retain(|scope| is_fork || *scope == task.task());
-        work.rewound.extend(task.untaken_entries(scopes)?.into_iter().map(|(it, _)| it));
+        work.rewound.extend(untaken_entries(task, scopes)?.into_iter().map(|(it, _)| it));
         let cancellations = task.outstanding_cancellations()?.into_iter();
         let cancellations = cancellations.filter(|(_, ledger)| is_fork || ledger.is_none());
         self.superseded.cancelled.extend(cancellations.map(|(entry, _)| entry.clone()));
@@ -177,7 +178,7 @@ impl Inheritance {
         }
         let entries = source.entries(&source.job()?, kept.keys())?.into_iter();
         let mut removed = Vec::from_iter(entries.filter(|it| !it.stands()).map(Entry::id));
-        for (rewound, _) in source.untaken_entries(source.rewound_scopes()?)? {
+        for (rewound, _) in untaken_entries(source, source.rewound_scopes()?)? {
             if kept.get(&rewound.entry).is_some_and(|(.., has_succeeded)| !has_succeeded) {
                 removed.push(rewound.entry.clone());
                 self.superseded.rewound.push(rewound);

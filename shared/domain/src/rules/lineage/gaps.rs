@@ -43,6 +43,14 @@ pub fn require_known_outcomes(task: &TaskId, header: &Header) -> Result<(), Comm
     )))
 }
 
+/// Returns true if another task that this one depends on has been deleted. A later job may have
+/// reused its ID.
+pub fn is_deleted(view: &View, other: &TaskId) -> Result<bool, DecideError> {
+    let Some(header) = view.header_of(other)? else { return Ok(true) };
+    Ok(header.created_at > view.header()?.created_at
+        && view.job_of(other)?.ledger != view.job()?.ledger)
+}
+
 /// Returns why a task of a fork cannot run again, if a generation that it keeps was rewound.
 pub fn find_replaced_source(view: &View) -> Result<Option<String>, DecideError> {
     let mut job = view.job()?;

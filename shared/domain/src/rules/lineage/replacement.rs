@@ -10,6 +10,7 @@ use super::successor::{Records, numbered};
 use crate::error::DecideError;
 use crate::ids::{Principal, StepId, TaskId};
 use crate::plan::Plan;
+use crate::rules::effects::ledger::untaken_entries;
 use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::state::hold::REWIND_ADVICE;
 use crate::state::ledger::{Entry, EntryStatus, LedgerId, RewoundEntry};
@@ -79,7 +80,7 @@ pub fn rewound_effects(
     let mut entries = task.rewound_entries(task.step_ids()?.into_iter())?;
     // The list of a conversation, or of a chain that is being rewound, stays in force.
     if task.rewound_scope()? == task.task() {
-        entries.extend(task.untaken_entries([task.task()])?.into_iter().map(|(it, _)| it));
+        entries.extend(untaken_entries(task, [task.task()])?.into_iter().map(|(it, _)| it));
     }
     // Later turns and generations never run beside the rewound one, so no call stands for them.
     let call = task.definition_of(parent, step)?.filter(|_| replaced.successor.is_none());
@@ -93,7 +94,7 @@ pub fn rewound_effects(
 /// Counts the confirmed effects that earlier rewinds of a turn's conversation have taken from other
 /// turns, and that no step has taken since.
 pub fn count_rewound_effects(turn: &View) -> Result<u32, DecideError> {
-    let untaken = turn.untaken_entries([turn.rewound_scope()?])?;
+    let untaken = untaken_entries(turn, [turn.rewound_scope()?])?;
     let is_counted = |(rewound, entry): &&(RewoundEntry, &Entry)| {
         entry.status == EntryStatus::Confirmed
             && entry.holders.iter().all(|it| it.task != rewound.task)

@@ -298,6 +298,7 @@ fn entry(
         at,
         is_manual: false,
         is_doubtful: false,
+        lost_key: None,
         undo: None,
         holders: Vec::new(),
         uses: 0,

@@ -83,7 +83,7 @@ impl View {
     }
 
     /// Returns the header of this task or another, unless that has been deleted.
-    pub(crate) fn header_of(&self, task: &TaskId) -> Result<Option<&Header>, DecideError> {
+    pub fn header_of(&self, task: &TaskId) -> Result<Option<&Header>, DecideError> {
         Ok(match self.get(&self.key_of(task, Key::Header))? {
             Some(Record::Header(header)) => Some(header),
             _ => None,

@@ -1,6 +1,6 @@
 //! Reads the [ledger](crate::state::ledger) of a task's job.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 
@@ -215,6 +215,20 @@ impl View {
         })
     }
 
+    /// Returns all entries that a request lists.
+    pub(crate) fn all_identical(
+        &self,
+        job: &Job,
+        request: &LedgerId,
+    ) -> Result<Vec<&Entry>, DecideError> {
+        let positions = self.identical(job, request)?.map_or(0..0, |list| list.start..list.end);
+        self.require(
+            positions.clone().map(|at| job.key(LedgerKey::Position(request.clone(), at))),
+        )?;
+        let ids = positions.filter_map(|at| self.identical_at(job, request, at).transpose());
+        self.entries(job, ids.collect::<Result<Vec<_>, _>>()?.into_iter())
+    }
+
     pub(crate) fn stamp(&self, job: &Job) -> Result<Option<&Stamp>, DecideError> {
         Ok(match self.ledger_record(job, LedgerKey::Stamp)? {
             Some(LedgerRecord::Stamp(stamp)) => Some(stamp),
@@ -282,33 +296,6 @@ impl View {
             Some(Record::Rewound(entries)) => entries,
             _ => &[],
         })
-    }
-
-    /// Returns the entries in some lists that no step has accounted for since they were rewound.
-    pub(crate) fn untaken_entries<'s>(
-        &self,
-        scopes: impl IntoIterator<Item = &'s TaskId>,
-    ) -> Result<Vec<(RewoundEntry, &Entry)>, DecideError> {
-        let keys = Vec::from_iter(scopes.into_iter().flat_map(|scope| {
-            (0..RewoundEntry::SHARDS).map(|shard| self.key_of(scope, Key::Rewound(shard)))
-        }));
-        self.require(keys.iter().cloned())?;
-        let mut listed = BTreeMap::new();
-        for key in &keys {
-            listed.extend(self.rewound_shard(key)?.iter().map(|it| ((&it.entry, it.uses), it)));
-        }
-        let job = self.job()?;
-        self.entries(&job, listed.values().map(|it| &it.entry))?;
-        let mut untaken = Vec::new();
-        for rewound in listed.into_values() {
-            if let Some(entry) = self.entry(&job, &rewound.entry)?
-                && entry.stands()
-                && !entry.is_used_after(rewound.uses, job.fork.as_ref())
-            {
-                untaken.push((rewound.clone(), entry));
-            }
-        }
-        Ok(untaken)
     }
 
     /// Returns true if a step has recorded an effect, or may be sending one under its claim.

@@ -7,10 +7,11 @@ use async_recursion::async_recursion as boxed;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::Submission;
-use standfast_domain::rules::lineage::gaps::Gap;
+use standfast_domain::rules::lineage::gaps::{Gap, is_deleted};
 use standfast_domain::rules::lineage::{detached_tasks, is_collected_by_rewind};
 use standfast_domain::state::event::Change;
 use standfast_domain::state::record::{ChildPosition, Definition};
+use standfast_domain::state::view::View;
 use tokio::sync::OnceCell;
 
 use super::predecessors::{EarlierTasks, Predecessors};
@@ -84,7 +85,10 @@ impl DeletionCheck {
         inherited.require_tasks_of(nearest);
         let replaced = inherited.replaced_tasks(&submission.plan).into_iter();
         let replaced = Vec::from_iter(replaced.filter(|it| it.parent.task == *nearest));
-        Ok(engine.find_gap(&[], &replaced).await?.filter(|it| !matches!(it, Gap::Generations)))
+        Ok(engine
+            .find_gap(&self.task, &[], &replaced)
+            .await?
+            .filter(|it| !matches!(it, Gap::Generations)))
     }
 
     /// Finds a missing predecessor that had been created.
@@ -103,9 +107,13 @@ impl DeletionCheck {
             }
         }
         // Other child tasks are deleted only after their parent.
+        let Some(source) = &self.source else { return Ok(None) };
         let is_in_doubt = predecessors.found.is_empty() || !predecessors.missing.is_empty();
-        let Some(source) = self.source.as_ref().filter(|_| is_in_doubt) else { return Ok(None) };
-        Ok(engine.read_header(source).await?.is_none().then(|| Gap::Owner(source.clone())))
+        // The tasks that were found belong to another job if that has reused the source's ID.
+        let is_lost = |view: &View| {
+            Ok(is_deleted(view, source)? && (is_in_doubt || view.header_of(source)?.is_some()))
+        };
+        Ok(engine.query(&self.task, is_lost).await?.then(|| Gap::Owner(source.clone())))
     }
 
     async fn was_detached(

@@ -165,7 +165,7 @@ pub async fn prepare_fork(
     let new = fork_id(of, &submission.submitted_by, key.as_deref(), (&sha256, checkpoint));
     let inherited = point.inheritance(&new, &submission.plan, &submission.ceiling).await?;
     let replaced = inherited.replaced_tasks(&submission.plan);
-    if let Some(gap) = engine.find_gap(&of.header.lineage().ledgers, &replaced).await? {
+    if let Some(gap) = engine.find_gap(&of.task, &of.header.lineage().ledgers, &replaced).await? {
         return Err(EngineError::Refused(CommandRejection::ForkRefused(gap.to_string())).into());
     }
     let faults = inherited.ceiling_violations(&submission.ceiling);

@@ -7,7 +7,8 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
 use standfast_domain::rules::lineage::gaps::{
-    Gap, REPLACED_GENERATIONS_MAX, depends_on, find_replaced_source, require_known_outcomes,
+    Gap, REPLACED_GENERATIONS_MAX, depends_on, find_replaced_source, is_deleted,
+    require_known_outcomes,
 };
 use standfast_domain::rules::lineage::{LineageCommand, is_uncollected, sources_of_calls};
 use standfast_domain::rules::{Command, DecisionContext, RewindRequest, RewindTarget, decide};
@@ -62,7 +63,7 @@ impl Engine {
         let lineage = header.lineage();
         let owners = [lineage.budgets.as_slice(), &lineage.ledgers, &sources].concat();
         let mut expiring = Vec::new();
-        if let Some(gap) = self.scan_for_gap(&owners, &replaced, &mut expiring).await? {
+        if let Some(gap) = self.scan_for_gap(task, &owners, &replaced, &mut expiring).await? {
             return Err(CommandRejection::from(gap).into());
         }
         let replaced_source = self.query(task, find_replaced_source).await?;
@@ -123,7 +124,7 @@ impl Engine {
         if !self.query(task, |view| depends_on(view, replaced)).await? {
             return Ok(true);
         }
-        match self.find_gap(&[], std::slice::from_ref(replaced)).await? {
+        match self.find_gap(task, &[], std::slice::from_ref(replaced)).await? {
             None | Some(Gap::Generations) => Ok(true),
             // Another process has collected them in the meantime.
             Some(_) if !self.query(task, |view| is_uncollected(view, replaced)).await? => Ok(true),
@@ -134,25 +135,27 @@ impl Engine {
         }
     }
 
-    /// Returns why the records of `owners`, or the effects of replaced tasks, cannot all be read.
+    /// Returns why a task cannot read the records of `owners`, or the effects of replaced tasks.
     pub(crate) async fn find_gap(
         &self,
+        task: &TaskId,
         owners: &[TaskId],
         replaced: &[ReplacedTasks],
     ) -> Result<Option<Gap>, EngineError> {
-        self.scan_for_gap(owners, replaced, &mut Vec::new()).await
+        self.scan_for_gap(task, owners, replaced, &mut Vec::new()).await
     }
 
     #[boxed]
     async fn scan_for_gap(
         &self,
+        task: &TaskId,
         owners: &[TaskId],
         replaced: &[ReplacedTasks],
         expiring: &mut Vec<Expiring>,
     ) -> Result<Option<Gap>, EngineError> {
         let parents = replaced.iter().map(|it| &it.parent.task);
         for owner in BTreeSet::from_iter(owners.iter().chain(parents)) {
-            if self.read_header(owner).await?.is_none() {
+            if self.query(task, |view| is_deleted(view, owner)).await? {
                 return Ok(Some(Gap::Owner(owner.clone())));
             }
         }

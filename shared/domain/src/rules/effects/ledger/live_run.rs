@@ -118,11 +118,17 @@ fn is_rewound(view: &View, parent: &TaskId, child: &ChildPosition) -> Result<boo
         || view.is_redone(parent, &child.step, state.round)?)
 }
 
-/// Returns true for a step of a task that a rewind has left running, or of one below that.
-pub(super) fn is_in_rewound_task(view: &View, holder: &Holder) -> Result<bool, DecideError> {
+/// Returns true for a step of a task that a rewind has left running, or of one below that. The
+/// rewinds of tasks above `top` do not count.
+pub(super) fn is_in_rewound_task(
+    view: &View,
+    holder: &Holder,
+    top: &TaskId,
+) -> Result<bool, DecideError> {
     let (task, step) = (&holder.task, &holder.step);
     let mut path = Path::new(Link::Step { task, step, round: holder.round });
-    let links = path.complete(view)?.iter().map(|link| match link {
+    while path.top().node() != Node::Task(top) && path.extend(view)? {}
+    let links = path.links.iter().map(|link| match link {
         Link::Child { parent, position } => is_rewound(view, parent, position),
         Link::Step { .. } | Link::Task { .. } => Ok(false),
     });

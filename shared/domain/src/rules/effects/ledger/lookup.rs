@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::live_run::{LiveRun, all_of, is_in_rewound_task};
 use super::new_effect::NewEffect;
 use crate::error::DecideError;
+use crate::ids::TaskId;
 use crate::state::ledger::{
     Cursor, Entry, Job, LedgerId, LedgerKey, LedgerRecord, RewoundEntry, Role, Stamp,
 };
@@ -200,6 +201,26 @@ fn is_inside(view: &View, new: NewEffect<'_>, entry: &Entry) -> Result<bool, Dec
     Ok(matches!(effects, Some(Record::Effects(it)) if it.contains_key(HANDLER_EFFECT)))
 }
 
+/// Returns the entries in some lists that no rerun has used.
+pub(crate) fn untaken_entries<'v, 's>(
+    view: &'v View,
+    scopes: impl IntoIterator<Item = &'s TaskId>,
+) -> Result<Vec<(RewoundEntry, &'v Entry)>, DecideError> {
+    let keys = Vec::from_iter(scopes.into_iter().flat_map(|scope| {
+        (0..RewoundEntry::SHARDS).map(|shard| view.key_of(scope, Key::Rewound(shard)))
+    }));
+    view.require(keys.iter().cloned())?;
+    let mut listed = BTreeMap::new();
+    for key in &keys {
+        listed.extend(view.rewound_shard(key)?.iter().map(|it| ((&it.entry, it.uses), it)));
+    }
+    let job = view.job()?;
+    view.entries(&job, listed.values().map(|it| &it.entry))?;
+    let entries = all_of(listed.values().map(|it| untaken(view, &job, it, false)))?;
+    let pairs = listed.into_values().zip(entries);
+    Ok(pairs.filter_map(|(rewound, entry)| Some((rewound.clone(), entry?))).collect())
+}
+
 /// Returns a rewound entry, unless the rerun has used it. A task that the rewind has left running
 /// is not part of the rerun.
 fn untaken<'v>(
@@ -213,7 +234,8 @@ fn untaken<'v>(
     };
     let users = entry.users_after(rewound.uses, job.fork.as_ref());
     let users = users.filter(|it| !is_same || it.role != Role::Replaced || it.is_renamed);
-    let is_taken = all_of(users.map(|holder| is_in_rewound_task(view, holder)))?.contains(&false);
+    let is_taken = all_of(users.map(|holder| is_in_rewound_task(view, holder, &rewound.task)))?
+        .contains(&false);
     Ok((!is_taken).then_some(entry))
 }
 

@@ -16,6 +16,7 @@ mod lookup;
 mod new_effect;
 
 use self::live_run::LiveRun;
+pub(crate) use self::lookup::untaken_entries;
 pub(crate) use self::new_effect::NewEffect;
 use crate::error::DecideError;
 use crate::state::ledger::{Entry, EntryStatus, Holder, LedgerId, LedgerKey};
