@@ -51,10 +51,6 @@ export function effectOf(step: { effect?: unknown; approval?: unknown; once?: un
   return declared ?? (step.approval || step.once ? "irreversible" : "none");
 }
 
-export function strongestEffect(...steps: Parameters<typeof effectOf>[0][]): string {
-  return EFFECTS.findLast((effect) => steps.some((it) => effectOf(it) === effect)) ?? "none";
-}
-
 function mergeApproval(old: true | Approval, next: true | Approval): Approval {
   const { if: condition, ...terms } = old === true ? {} : old;
   if (next === true) return terms;

@@ -41,18 +41,9 @@ export class CallIds {
   /** Returns the lowest ID that is free, and not among `reserved`. */
   peek(stem: string, reserved?: Set<string>): string {
     if (stem.startsWith(WHOLE)) return stem.slice(WHOLE.length);
-    for (const free = this.free(stem); ;) {
-      const id = free.next().value;
-      if (!reserved?.has(id)) return id;
-    }
-  }
-
-  /** Yields the IDs that are not taken, in ascending order. */
-  *free(stem: string): Generator<string, never> {
-    if (stem.startsWith(WHOLE)) yield stem.slice(WHOLE.length);
     for (let count = (this.counters.get(stem) ?? 0) + 1; ; count++) {
       const id = `${stem}-${count}`;
-      if (!this.early.has(id)) yield id;
+      if (!this.early.has(id) && !reserved?.has(id)) return id;
     }
   }
 
@@ -62,11 +53,6 @@ export class CallIds {
     this.early.add(id);
     while (this.early.delete(`${stem}-${count + 1}`)) count++;
     this.counters.set(stem, count);
-  }
-
-  /** Frees an ID that was taken ahead of its counter. */
-  giveBack(id: string): void {
-    this.early.delete(id);
   }
 }
 

@@ -47,7 +47,7 @@ class Share:
     def __init__(
         self, state: AttemptState, cost: Callable[[int], Micros], least: int, most: int
     ) -> None:
-        self._state, self._cost, self._least, self._most = state, cost, least, most
+        self._state, self._cost, self._least = state, cost, least
         self._ledger = _ledgers.setdefault(state, _Ledger())
         self.estimate = self._held = cost(least)
         self._bound = cost(most) if most > least else self.estimate

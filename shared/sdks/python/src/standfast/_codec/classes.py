@@ -93,7 +93,7 @@ def find_class(name: str, base: type) -> type | None:
     one process and has its own name in others.
     """
     module, _, path = name.partition(":")
-    for found in (_declared(module, path), _named.get(name)):
+    for found in (declared_class(name), _named.get(name)):
         if isinstance(found, type) and base in found.__mro__ and is_nameable(found):
             return found
     alike = {cls for cls in _family(base) if cls.__qualname__ == path and is_nameable(cls)}
@@ -108,7 +108,7 @@ def find_class(name: str, base: type) -> type | None:
 def error_classes(name: str) -> list[type]:
     """Returns the exception classes of a name. A function may have defined several."""
     module, _, path = name.partition(":")
-    declared = _declared(module, path)
+    declared = declared_class(name)
     return [
         cls
         for cls in _family(Exception)
@@ -130,7 +130,8 @@ def is_named(cls: type, module: str, path: str) -> bool:
     return cls.__qualname__ == path and (len(modules) == 1 or not modules.isdisjoint(_SCRIPTS))
 
 
-def _declared(module: str, path: str) -> Any:
+def declared_class(name: str) -> Any:
+    module, _, path = name.partition(":")
     found: Any = sys.modules.get(module)
     for part in path.split("."):
         found = getattr(found, "__dict__", {}).get(part)

@@ -70,7 +70,7 @@ def pack(
     """Returns JSON that `decode` turns back into `value`. `name` is the root of an error's path.
 
     A value of another type than `annotation` is converted to it where its JSON form allows that.
-    With `owner`, a part that keeps only its JSON form for lack of an annotation logs a warning.
+    With `owner`, a part that keeps only its JSON form for lack of an annotation is refused.
     """
     return Packer(channel, name, owner).run(value, annotation)
 

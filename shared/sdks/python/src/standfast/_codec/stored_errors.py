@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ..types import Json
+from .classes import declared_class
 from .encoding import clip, dumps, encode
 from .exceptions import attributes_of, is_sensitive, safe_data
 
@@ -58,7 +59,7 @@ def describe_error(error: BaseException) -> Json:
 def rebuild_error(stored: Json) -> Exception | None:
     """Returns `None` unless the class is already imported. Its `__init__` is not called."""
     try:
-        kind = _class(stored["name"], *map(_find, stored["classes"]))
+        kind = _class(stored["name"], *map(declared_class, stored["classes"]))
         args = tuple(map(load, stored["args"]))
         error = kind.__new__(kind, *args)
         error.args = args
@@ -164,17 +165,9 @@ def load(stored: Any) -> Any:
 
 def _paths(kind: type) -> list[str]:
     """A class that was created in a function is represented by its bases."""
-    if _find(path := f"{kind.__module__}:{kind.__qualname__}") is kind:
+    if declared_class(path := f"{kind.__module__}:{kind.__qualname__}") is kind:
         return [path]
     return [path for base in kind.__bases__ if issubclass(base, Exception) for path in _paths(base)]
-
-
-def _find(path: str) -> Any:
-    module, _, names = path.partition(":")
-    found: Any = sys.modules.get(module)
-    for name in names.split("."):
-        found = getattr(found, "__dict__", {}).get(name)
-    return found
 
 
 @functools.lru_cache
