@@ -10,7 +10,7 @@ from unittest import mock
 from function_harness import FunctionTest
 from harness import until
 from standfast._functions.identity import canonical
-from standfast._functions.sharing import Base, best_base
+from standfast._functions.patches import Base, best_patch
 from standfast._worker.load import LoadMonitor
 from standfast._worker.state import current
 
@@ -23,7 +23,8 @@ def conversation(letters: str) -> Base:
 class Bases(unittest.TestCase):
     def test_the_longest_prefix_wins_even_if_it_is_older(self) -> None:
         bases, call = map(conversation, ["a", "vwxyz", "abc", "ab"]), conversation("abcd")
-        self.assertEqual(best_base(bases, call.args, call.size), conversation("abc"))
+        found = best_patch(bases, None, call.args, call.size) or {}
+        self.assertEqual((found["base"], found["value"]), ("abc", conversation("d").args))
 
 
 class Collections(unittest.TestCase):

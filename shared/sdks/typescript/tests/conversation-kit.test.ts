@@ -2,7 +2,7 @@
 
 import { readFileSync } from "node:fs";
 import { expect, expectTypeOf, test } from "vitest";
-import { patch } from "../src/conversations/patches.js";
+import { patch } from "../src/functions/patches.js";
 import { App, conversationKey, newMessages, Permanent, runStep, sleep } from "../src/index.js";
 import {
   after,

@@ -5,8 +5,7 @@ import { expect, test } from "vitest";
 import { copy } from "../src/codec.js";
 import { Driver, type FunctionHost } from "../src/functions/driver.js";
 import { CallIds, fingerprint } from "../src/functions/identity.js";
-import type { Shared } from "../src/functions/protocol.js";
-import { difference, restore } from "../src/functions/sharing.js";
+import { patch, sizeOf } from "../src/functions/patches.js";
 import { App, call, type JournalEntry, patched, scope } from "../src/index.js";
 
 type Operation =
@@ -19,7 +18,7 @@ type Operation =
 const vectors: {
   ids: { name: string; step: string; calls: { scopes: string[]; name: string; id: string }[] }[];
   fingerprints: { target: string; args: unknown; fingerprint: string }[];
-  shared: { name: string; base: unknown; args: unknown; sent: unknown; shared: Shared }[];
+  shared: { name: string; base: unknown; args: unknown; sent: unknown }[];
   replay: {
     name: string;
     script: Operation[];
@@ -41,16 +40,15 @@ test.each(vectors.fingerprints)("fingerprint of $target $args", (vector) => {
   expect(fingerprint(vector.target, vector.args)).toBe(vector.fingerprint);
 });
 
-test.each(vectors.shared)("sharing: $name", ({ base, args, sent, shared }) => {
-  expect(difference(base, args)).toEqual({ sent, shared, savedBytes: expect.any(Number) });
-  expect(restore(base, sent, shared)).toEqual(args);
+test.each(vectors.shared)("a patch omits at least as much: $name", ({ base, args, sent }) => {
+  expect(sizeOf(patch(base, args).value)).toBeLessThanOrEqual(sizeOf(sent));
 });
 
 test("sharing keeps a surrogate pair together", () => {
   const prefix = "x".repeat(300);
-  expect(difference(`${prefix}😀`, `${prefix}😁`)).toMatchObject({
-    sent: "😁",
-    shared: { "": 300 },
+  expect(patch(`${prefix}😀`, `${prefix}😁`)).toEqual({
+    value: "😁",
+    copies: [{ to: "", count: 300 }],
   });
 });
 

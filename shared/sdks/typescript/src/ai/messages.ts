@@ -1,6 +1,6 @@
 // Reads the messages of prompts, and the histories in a conversation's state.
 
-import { arraysOf } from "../conversations/patches.js";
+import { arraysOf } from "../functions/patches.js";
 import { isRecord } from "../values/unpack.js";
 
 /** The fields that model messages, UI messages and the messages of a provider's prompt share. */

@@ -7,11 +7,11 @@ import { requireTask } from "../functions/context.js";
 import type { TaskBody } from "../functions/definitions.js";
 import type { Execution } from "../functions/execution.js";
 import { scope } from "../functions/operations.js";
+import { patch } from "../functions/patches.js";
 import type { JournalEntry, TurnKind, TurnOpening } from "../functions/protocol.js";
 import { parseTaskInput } from "../functions/task-input.js";
 import { nextIteration } from "../real-timers.js";
 import { unpack } from "../values/unpack.js";
-import { patch } from "./patches.js";
 import { encodeState, initialState } from "./state.js";
 
 /**

@@ -2,17 +2,16 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { decodeSnapshot, type Snapshot } from "../codec.js";
-import { shareState } from "../conversations/patches.js";
 import { CallCancelled, Expired, Rejected, Skipped, StepFailed } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Step } from "../plan.js";
 import type { Execution } from "./execution.js";
 import { fingerprint } from "./identity.js";
 import type { Recording } from "./own-data/recording.js";
+import { patch, SHARED_BYTES_MIN, shareState, sizeOf } from "./patches.js";
 import type { CallKind, CallMessage, Covers, JournalEntry } from "./protocol.js";
 import { orderHint, WRITER_MARK } from "./recorded.js";
 import type { Result } from "./result.js";
-import { difference, SHARED_BYTES_MIN, sizeOf } from "./sharing.js";
 import { SINCE } from "./versions.js";
 
 const ERRORS = {
@@ -199,26 +198,19 @@ export class Call {
     if (spec.isInterruptible) message.interruptible = true;
     if (this.overtakes.length > 0) message.overtakes = this.overtakes.splice(0);
     if (this.hint) message.hint = this.hint;
-    if (this.shareable === undefined) return message;
-    let best = 0;
-    for (const base of this.bases) {
-      const { sent, shared, savedBytes } = difference(base.args, this.shareable);
-      if (savedBytes <= best) continue;
-      best = savedBytes;
-      message.step.args = sent;
-      message.base = base.id;
-      message.shared = shared;
+    const { shareable, stored, bases } = this;
+    if (shareable === undefined) return message;
+    const patches = bases.map(({ id, args }) => ({ base: id, ...patch(args, shareable) }));
+    if (stored) patches.push({ base: stored.id, ...shareState(stored.state, shareable) });
+    let least = Infinity;
+    for (const { base, value, copies } of patches) {
+      const bytes = copies?.length ? sizeOf(value) : Infinity;
+      if (bytes >= least) continue;
+      least = bytes;
+      message.step.args = value;
+      Object.assign(message, { base, copies });
     }
-    if (!this.stored) return message;
-    const { value: args, copies } = shareState(this.stored.state, this.shareable);
-    if (sizeOf(this.shareable) - sizeOf(args) <= best) return message;
-    return {
-      ...message,
-      step: { ...message.step, args },
-      base: this.stored.id,
-      shared: {},
-      copies,
-    };
+    return message;
   }
 
   /** Stops listening to the call's `signal`. */

@@ -6,9 +6,9 @@
 import { decodeSnapshot } from "../codec.js";
 import type { Call } from "./call.js";
 import { stemOf } from "./identity.js";
+import { sizeOf } from "./patches.js";
 import { BATCH_MAX, type ChangedCall, type Description } from "./protocol.js";
 import { wasOrdered } from "./recorded.js";
-import { sizeOf } from "./sharing.js";
 
 /** A report takes no further call that would make it larger than this. */
 const REPORT_BYTES_MAX = 1 << 20;

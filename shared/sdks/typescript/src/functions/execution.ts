@@ -23,6 +23,7 @@ import { watchModelRequests } from "./model-requests.js";
 import { NativeRaces } from "./native-races.js";
 import { unrecorded } from "./own-data/ownership.js";
 import { Tracker } from "./own-data/tracker.js";
+import { sizeOf } from "./patches.js";
 import {
   type Beginning,
   type Description,
@@ -31,7 +32,6 @@ import {
   type SyncResponse,
 } from "./protocol.js";
 import { Result } from "./result.js";
-import { sizeOf } from "./sharing.js";
 import { Signals } from "./signals.js";
 import { Timers } from "./timers.js";
 import { runTurn, turnOwner } from "./turns.js";

@@ -18,8 +18,6 @@ export const CONTINUED_AS = "$continued_as";
 export type CallKind = "step" | "local" | "inline" | "value" | "continue";
 /** The values with which a turn reads and changes its conversation. */
 export type TurnKind = "state" | "messages" | "save";
-/** By JSON Pointer, the length of the prefix to take from the base, or `null` for all of it. */
-export type Shared = Record<string, number | null>;
 
 /** The output of a `state` call. */
 export interface TurnOpening {
@@ -30,7 +28,7 @@ export interface TurnOpening {
   state?: unknown;
 }
 
-/** A value, without the parts that its copies restore from a conversation's state. */
+/** A value, without the parts that its copies restore from its base. */
 export interface Patch {
   value: unknown;
   copies?: Copy[];
@@ -72,8 +70,6 @@ export interface CallMessage {
   /** The open calls of child tasks that have lost a race. */
   overtakes?: string[];
   base?: string;
-  shared?: Shared;
-  /** Replaces `shared` if `base` is a `state` call. */
   copies?: Copy[];
 }
 

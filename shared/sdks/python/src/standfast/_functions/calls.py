@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple
 
-from .._codec import dumps
 from .._durations import parse_duration
 from .._handlers import Handler
 from .._own_data.captures import Captures
@@ -16,8 +15,7 @@ from .._worker.state import current
 from ..errors import CallError, ChildFailed, Expired, Rejected, Skipped, StepFailed
 from ..types import Json
 from .identity import canonical, digest
-from .patches import share_state
-from .sharing import SHARED_BYTES_MIN, Base, best_base, share
+from .patches import SHARED_BYTES_MIN, Base, best_patch
 from .values import typed_failure
 from .versions import Since
 
@@ -160,15 +158,11 @@ class Call:
             message["overtakes"], self.overtakes = self.overtakes, []
         if self.is_interruptible:
             message["interruptible"] = True
-        if self.can_share and (base := best_base(self.bases, step["args"], self.size)):
-            step["args"], shared = share(base.args, step["args"])
-            if shared:
-                message |= {"base": base.id, "shared": shared}
-        if self.can_share and self.state:
-            args, copies = share_state(self.state.args, self.step["args"])
-            if copies and ("base" not in message or len(dumps(args)) < len(dumps(step["args"]))):
-                step["args"] = args
-                message |= {"base": self.state.id, "copies": copies, "shared": {}}
+        if self.can_share and (
+            found := best_patch(self.bases, self.state, step["args"], self.size)
+        ):
+            step["args"] = found.pop("value")
+            message |= found
         return message
 
     def result(self, entry: Json) -> Any:

@@ -28,10 +28,9 @@ from .clock import Clock, released_clock, thread_clock
 from .events import Events, own_kind
 from .identity import CallIds
 from .origins import current_origin, origin
-from .patches import exact_bytes
+from .patches import BASES_MAX, Base, exact_bytes
 from .replay import Record, Replay
 from .scheduler import Scheduler
-from .sharing import BASES_MAX, Base
 from .signals import Signals
 from .tasks import FunctionTask, OwnFuture
 from .versions import RUNTIME, Since

@@ -1,15 +1,22 @@
-"""Omits the parts of a value that a conversation's stored state already has."""
+"""Omits the parts of a value that an earlier call or a conversation's stored state already has."""
 
 from __future__ import annotations
 
 import marshal
+import math
 import operator
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple
 
 from .._codec import dumps
+from .._codec.records import child_pointer
 from ..types import Json
-from .sharing import child_pointer, common_characters, is_large
+
+SHARED_BYTES_MIN = 256
+"""Sending a smaller part again is cheaper than making the server look it up."""
+
+BASES_MAX = 8
+"""How many recent calls are considered, which covers interleaved conversations."""
 
 COPIES_MAX = 32
 """The server's limit."""
@@ -21,6 +28,12 @@ SOURCES_MAX = 8
 """How many of a state's lists are compared with a call's arguments."""
 
 
+class Base(NamedTuple):
+    id: str
+    args: Json
+    size: int
+
+
 def exact_bytes(data: Any) -> bytes:
     """Serializes JSON data to compare or measure it, many times faster than `dumps`."""
     try:
@@ -30,14 +43,31 @@ def exact_bytes(data: Any) -> bytes:
 
 
 def patch(base: Any, value: Any) -> Json:
-    """Returns the patch that turns one state into the next."""
+    """Returns the patch that turns one value into the next."""
     copies: list[Json] = []
     rest = _omit(base, value, "", copies)
     return {"value": rest, "copies": copies} if copies else {"value": rest}
 
 
-def share_state(state: Any, args: Json) -> tuple[Json, list[Json]]:
-    """Returns the arguments without the list items that the state has, and their `copies`."""
+def best_patch(bases: Iterable[Base], state: Base | None, args: Json, size: int) -> Json | None:
+    """Returns the patch that leaves the least of a call's arguments to send, with its `base`."""
+    best, least = None, math.inf
+
+    def consider(base: Base, found: Json) -> None:
+        nonlocal best, least
+        if found.get("copies") and (remaining := len(dumps(found["value"]))) < least:
+            best, least = {"base": base.id, **found}, remaining
+
+    for base in bases:
+        if size - base.size < least:  # A base cannot save more than its own size.
+            consider(base, patch(dict(base.args), dict(args)))
+    if state:
+        consider(state, _share_state(state.args, args))
+    return best
+
+
+def _share_state(state: Any, args: Json) -> Json:
+    """Returns a patch without the list items that the state has."""
     sources = sorted(_lists(state, ""), key=lambda it: -len(it[1]))[:SOURCES_MAX]
     copies: list[Json] = []
 
@@ -50,7 +80,7 @@ def share_state(state: Any, args: Json) -> tuple[Json, list[Json]]:
                 return rest
         return value
 
-    return omit(args, ""), copies
+    return {"value": omit(args, ""), "copies": copies}
 
 
 def _lists(value: Any, pointer: str) -> Iterator[tuple[str, list[Any]]]:
@@ -80,7 +110,7 @@ def _omit(old: Any, new: Any, pointer: str, copies: list[Json]) -> Any:
     if type(new) is dict:
         return _omit_fields(old, new, pointer, copies)
     if type(new) is str and len(copies) < COPIES_MAX:
-        if is_large(shared := new[: common_characters(old, new)]):
+        if _is_large(shared := new[: _common_characters(old, new)]):
             copies.append({"to": pointer, "count": len(shared.encode())})
             return new[len(shared) :]
     return new
@@ -96,7 +126,7 @@ def _omit_items(old: list[Any], new: list[Any], copy: Json, copies: list[Json]) 
                 at, start, count = index, found, length
     if not _same(old[start : start + count], new[at : at + count]):
         count = list(map(_same, old[start:], new[at:])).index(False)
-    if len(copies) == COPIES_MAX or not is_large(new[at : at + count]):
+    if len(copies) == COPIES_MAX or not _is_large(new[at : at + count]):
         return new
     copies.append(copy | {"at": at, "start": start, "count": count})
     return new[:at] + new[at + count :]
@@ -112,7 +142,24 @@ def _omit_fields(old: Json, new: Json, pointer: str, copies: list[Json]) -> Json
         for name, field in new.items()
         if name not in same
     }
-    if len(copies) == COPIES_MAX or not is_large(same):
+    if len(copies) == COPIES_MAX or not _is_large(same):
         return new | changed
     copies.append({"to": pointer, "without": [name for name in old if name not in new]})
     return changed
+
+
+def _common_characters(old: str, new: str) -> int:
+    low, high = 0, min(len(old), len(new))
+    while low < high:
+        middle = (low + high + 1) // 2
+        low, high = (middle, high) if new.startswith(old[low:middle], low) else (low, middle - 1)
+    return low
+
+
+def _is_large(value: Any) -> bool:
+    """Measures no more of an array or string than it has to."""
+    if isinstance(value, list):
+        size = 1
+        return any((size := size + len(dumps(item)) + 1) >= SHARED_BYTES_MIN for item in value)
+    sample = value[:SHARED_BYTES_MIN] if isinstance(value, str) else value
+    return len(dumps(sample)) >= SHARED_BYTES_MIN

@@ -20,8 +20,7 @@ from .calls import Call
 from .context import execution_for, make
 from .execution import Execution
 from .handlers import TaskHandler
-from .patches import exact_bytes, patch
-from .sharing import Base
+from .patches import Base, exact_bytes, patch
 from .states import decode_state, pack_state
 from .values import input_channel
 

@@ -1,11 +1,12 @@
-// Omits the parts of a value that a conversation's stored state already has.
+// Omits the parts of a value that an earlier call or a conversation's stored state already has.
 
 import { isDeepStrictEqual } from "node:util";
 import { encode } from "../codec.js";
-import type { Copy, Patch } from "../functions/protocol.js";
-import { commonPrefix, SHARED_BYTES_MIN, sizeOf } from "../functions/sharing.js";
 import { isRecord, pointerTo } from "../values/unpack.js";
+import type { Copy, Patch } from "./protocol.js";
 
+/** A smaller part costs less to repeat than to look up. */
+export const SHARED_BYTES_MIN = 256;
 /** The server's limit. */
 const COPIES_MAX = 32;
 /** How many items, such as a system prompt or a summary, may precede the shared part of an array. */
@@ -15,7 +16,7 @@ const SOURCES_MAX = 8;
 
 type Fields = Record<string, unknown>;
 
-/** Returns the patch that turns one decoded state into the next. */
+/** Returns the patch that turns one decoded value into the next. */
 export function patch(base: unknown, next: unknown): Patch {
   const copies: Copy[] = [];
   const value = omit(base, next, "", copies);
@@ -48,6 +49,16 @@ export function arraysOf(value: unknown, pointer = ""): { pointer: string; items
   if (Array.isArray(value)) return [{ pointer, items: value }];
   if (!isRecord(value)) return [];
   return Object.entries(value).flatMap(([key, field]) => arraysOf(field, pointerTo(pointer, key)));
+}
+
+/** Estimates the size of a decoded value as JSON. */
+export function sizeOf(value: unknown): number {
+  if (typeof value === "string") return Buffer.byteLength(value) + 2;
+  if (typeof value !== "object" || value === null) return String(value).length;
+  let bytes = 1;
+  if (Array.isArray(value)) for (const item of value) bytes += sizeOf(item) + 1;
+  else for (const [key, field] of Object.entries(value)) bytes += key.length + sizeOf(field) + 4;
+  return bytes;
 }
 
 function omit(old: unknown, next: unknown, to: string, copies: Copy[]): unknown {
@@ -91,6 +102,14 @@ function omitFields(old: Fields, next: Fields, to: string, copies: Copy[]): Fiel
   if (!isWorthCopying(Object.fromEntries(same), copies)) return { ...next, ...sent };
   copies.push({ to, without: Object.keys(old).filter((key) => !Object.hasOwn(next, key)) });
   return sent;
+}
+
+function commonPrefix(old: string, value: string): string {
+  if (value.startsWith(old)) return old;
+  let length = 0;
+  while (length < value.length && old[length] === value[length]) length++;
+  const splitsPair = (value.codePointAt(length - 1) ?? 0) > 0xffff;
+  return value.slice(0, splitsPair ? length - 1 : length);
 }
 
 function isWorthCopying(part: unknown, copies: Copy[]): boolean {
