@@ -29,7 +29,7 @@ from ._functions.identity import valid_name
 from ._functions.steps import child_call, refuse_approval, step_fields
 from ._functions.turns import running
 from ._functions.values import external_decoder, external_input
-from ._worker.state import AttemptState, Returned, current
+from ._worker.state import AttemptState, Returned, current, setting
 from .attempt import AsyncAttempt
 from .callbacks import AsyncCallback, Callback
 from .errors import UsageError
@@ -363,11 +363,8 @@ def patched(name: str) -> Pending[bool]:
 @contextlib.contextmanager
 def scope(name: str) -> Iterator[None]:
     """Prefixes the IDs of the calls in a `with` block, and counts them separately."""
-    token = scopes.set((*scopes.get(), str(name)))
-    try:
+    with setting(scopes, (*scopes.get(), str(name))):
         yield
-    finally:
-        scopes.reset(token)
 
 
 def continue_as_new(*args: Any, **kwargs: Any) -> Pending[NoReturn]:

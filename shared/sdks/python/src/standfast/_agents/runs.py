@@ -12,7 +12,6 @@ from collections.abc import (
     Awaitable,
     Callable,
     Iterable,
-    Iterator,
     Mapping,
     Sequence,
 )
@@ -40,7 +39,7 @@ from .._own_data.recordings import state_of
 from .._sensitive import field_names, tool_options, with_names
 from .._worker.costs import COUNTED
 from .._worker.handoffs import owner
-from .._worker.state import AttemptState, current
+from .._worker.state import AttemptState, current, setting
 from ..app import _BUILT_IN
 from ..definitions import Step, Task
 from ..errors import UsageError
@@ -412,14 +411,9 @@ async def call_definition(
     return await make(made)
 
 
-@contextlib.contextmanager
-def inside(call: ToolCall) -> Iterator[None]:
+def inside(call: ToolCall) -> setting[Any]:
     """Names the calls that are made on behalf of a tool call after it."""
-    token = scopes.set((call.id,))
-    try:
-        yield
-    finally:
-        scopes.reset(token)
+    return setting(scopes, (call.id,))
 
 
 def _handler_name(tool: str) -> str:

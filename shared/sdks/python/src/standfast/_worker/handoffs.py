@@ -20,7 +20,7 @@ from multiprocessing.process import BaseProcess
 from typing import Any
 
 from .._delegation import NO_DELEGATION, Delegation, acting, of_claim
-from .state import AttemptState, current
+from .state import AttemptState, current, setting
 
 _POOL_METHODS = ("apply_async", "_map_async", "imap", "imap_unordered")
 
@@ -98,11 +98,8 @@ def carry_delegation_into_pools() -> None:
 
 
 def _call_for(delegation: Delegation, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-    token = acting.set(delegation)
-    try:
+    with setting(acting, delegation):
         return function(*args, **kwargs)
-    finally:
-        acting.reset(token)
 
 
 @functools.cache
@@ -136,12 +133,8 @@ class Work:
         self._handoff, self.__wrapped__ = handoff, function
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        token, inherited = _handoff.set(self._handoff), _is_submitting.set(False)
-        try:
+        with setting(_handoff, self._handoff), setting(_is_submitting, False):
             return self.__wrapped__(*args, **kwargs)
-        finally:
-            _is_submitting.reset(inherited)
-            _handoff.reset(token)
 
 
 def _start_thread(handoff: Handoff, start: functools.partial[None]) -> None:

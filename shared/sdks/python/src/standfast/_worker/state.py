@@ -10,14 +10,29 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from fractions import Fraction
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from .._transport.loops import Mailbox
 from ..types import Json
 from .costs import Costs
 
+T = TypeVar("T")
+
 current: ContextVar[object] = ContextVar("standfast.current", default=None)
 """The `AttemptState` of the running handler, or the `Execution` of the running function."""
+
+
+class setting(Generic[T]):
+    """Gives a context variable a value inside a `with` block."""
+
+    def __init__(self, variable: ContextVar[T], value: T) -> None:
+        self._variable, self._value = variable, value
+
+    def __enter__(self) -> None:
+        self._token = self._variable.set(self._value)
+
+    def __exit__(self, *_: object) -> None:
+        self._variable.reset(self._token)
 
 
 @dataclass

@@ -18,6 +18,7 @@ from langchain_core.language_models import BaseChatModel
 from langchain_core.runnables import Runnable
 from langgraph.graph.state import CompiledStateGraph
 
+from .._worker.state import setting
 from ..definitions import Step, Task
 from ..langgraph._builders import durable, take_settings
 from ..langgraph._graphs import is_agent
@@ -88,8 +89,5 @@ class Durability(AgentMiddleware[Any, Any, Any]):
 
     @contextlib.contextmanager
     def _model(self, request: Any) -> Iterator[Any]:
-        token = has_fallback.set(self._has_fallback)
-        try:
+        with setting(has_fallback, self._has_fallback):
             yield request.override(model=durable_models(request.model))
-        finally:
-            has_fallback.reset(token)

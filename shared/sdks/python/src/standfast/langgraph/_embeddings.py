@@ -17,7 +17,7 @@ from .._agents.prices import ModelName
 from .._agents.runs import MODEL, MODEL_ATTEMPTS
 from .._functions.steps import step_fields
 from .._worker.handoffs import owner
-from .._worker.state import current
+from .._worker.state import current, setting
 from ..errors import CallError, StandfastError
 from ..types import Json
 from ._events import is_restoring
@@ -100,9 +100,6 @@ class _Request:
             return result
 
     async def _original(self) -> Any:
-        token = is_embedding.set(True)
-        try:
+        with setting(is_embedding, True):
             result = self.method.function(*self.args, **self.kwargs)
             return await finished(result, self.method.is_sync)
-        finally:
-            is_embedding.reset(token)

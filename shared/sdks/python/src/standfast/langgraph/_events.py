@@ -16,6 +16,7 @@ from langgraph.runtime import Runtime
 from langgraph.store.base import PutOp
 from langgraph.store.memory import InMemoryStore
 
+from .._worker.state import setting
 from ..types import Json
 from ._callbacks import Covered, note
 from ._replies import RecordedModel
@@ -32,11 +33,8 @@ def watching(config: Any) -> Iterator[Any]:
     given = config.get("configurable", {})
     own = {key: _watched(it) for key, it in given.items() if isinstance(it, Runtime)}
     config = {**config, "configurable": {**given, **own}}
-    token = var_child_runnable_config.set(config)
-    try:
+    with setting(var_child_runnable_config, config):
         yield config
-    finally:
-        var_child_runnable_config.reset(token)
 
 
 def _watched(runtime: Runtime[Any]) -> Runtime[Any]:
@@ -75,11 +73,8 @@ class _MemoryStore(InMemoryStore):
     async def restore(self, id: str, writes: list[Any], is_sync: bool) -> None:
         ops = [PutOp(*fields) for fields in writes]
         if id not in self._applied:
-            token = is_restoring.set(True)
-            try:
+            with setting(is_restoring, True):
                 await finished((self._store.batch if is_sync else self._store.abatch)(ops), is_sync)
-            finally:
-                is_restoring.reset(token)
         self._note(id, ops)
 
     def _note(self, id: str, ops: list[Any]) -> None:

@@ -26,6 +26,7 @@ from .._agents.runs import check_nested, check_outside_task, options_by_name
 from .._floor import overridden
 from .._functions.steps import guards, step_fields
 from .._sensitive import field_names, tool_options
+from .._worker.state import setting
 from ..errors import CodecError, UsageError
 from ..types import Json
 from ._callbacks import Covered, covered
@@ -113,11 +114,8 @@ def _calling(tool: Any, input: Any, id: str | None) -> Iterator[None]:
         stop(error)
     if not can_call():
         refuse_lost_options(f"tool {tool.name}", options)
-    token = _current.set(_ToolCall(tool, input, id, options) if can_call() else None)
-    try:
+    with setting(_current, _ToolCall(tool, input, id, options) if can_call() else None):
         yield
-    finally:
-        _current.reset(token)
 
 
 def sensitive_fields(tools: Iterable[Any]) -> set[str]:

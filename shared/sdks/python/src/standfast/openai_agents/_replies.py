@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextvars import ContextVar
 from typing import Any
 
@@ -12,6 +12,7 @@ from agents import Model, OpenAIChatCompletionsModel, OpenAIResponsesModel
 from openai import AsyncOpenAI
 
 from .._agents import wire
+from .._worker.state import setting
 from ..types import Json
 
 _listener: ContextVar[Reply | None] = ContextVar("standfast.reply", default=None)
@@ -38,13 +39,8 @@ class Reply:
             if isinstance(hooks, dict) and _copy_content not in hooks["response"]:
                 hooks["response"].insert(0, _copy_content)
 
-    @contextlib.contextmanager
-    def listening(self) -> Iterator[None]:
-        token = _listener.set(self)
-        try:
-            yield
-        finally:
-            _listener.reset(token)
+    def listening(self) -> setting[Any]:
+        return setting(_listener, self)
 
     def parse(self) -> None:
         if self.content.lstrip().startswith(b"{"):

@@ -26,7 +26,7 @@ from .._agents.runs import check_outside_task, predates_coverage
 from .._agents.transcripts import ToPrompt
 from .._codec.exceptions import FAILURE
 from .._functions.execution import Execution
-from .._worker.state import AttemptState, current
+from .._worker.state import AttemptState, current, setting
 from ..definitions import Step, Task
 from ..errors import StandfastError
 from ..types import Json, StepOptions
@@ -81,7 +81,7 @@ class Runner:
         with _unwrapped(), _ending(run), _activated(run, options):
             if run and not auxiliary:
                 _join_turn(run, starting_agent, input, options, to_prompt)
-            with _nested():
+            with setting(in_agent, True):
                 result = await install().run(starting_agent, input, **options)
         if run and result.raw_responses:
             run.check_substitutes()
@@ -120,7 +120,7 @@ class Runner:
         with _activated(run, options):
             if run and not auxiliary:
                 _join_turn(run, starting_agent, input, options, to_prompt)
-            with _nested():
+            with setting(in_agent, True):
                 result = install().run_streamed(starting_agent, input, **options)
         _unwrap_stream_errors(result)
         if run and result.run_loop_task:
@@ -270,15 +270,6 @@ def _activated(run: AgentRun | None, options: Json) -> Iterator[None]:
         if options.get("session") is not None:
             options["session"] = durable_session(options["session"])
         yield
-
-
-@contextlib.contextmanager
-def _nested() -> Iterator[None]:
-    token = in_agent.set(True)
-    try:
-        yield
-    finally:
-        in_agent.reset(token)
 
 
 @contextlib.contextmanager

@@ -40,7 +40,7 @@ from .._agents.transcripts import ToPrompt
 from .._functions.context import execution_for
 from .._functions.execution import Execution
 from .._functions.versions import Since
-from .._worker.state import current
+from .._worker.state import current, setting
 from ..durable import sleep
 from ..errors import CodecError, UsageError
 from ..types import StepOptions
@@ -309,11 +309,8 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         self, ctx: RunContext[AgentDepsT], *, output_context: Any, output: Any, handler: Any
     ) -> Any:
         cover_output_functions()
-        token = processing.set(ctx if self.in_durable_context else None)
-        try:
+        with setting(processing, ctx if self.in_durable_context else None):
             return await handler(output)
-        finally:
-            processing.reset(token)
 
     async def on_tool_execute_error(
         self, ctx: RunContext[AgentDepsT], *, error: Exception, **call: Any

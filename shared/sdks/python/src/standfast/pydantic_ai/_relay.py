@@ -6,8 +6,6 @@ calls of all others are relayed through one such toolset.
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import Any
@@ -17,6 +15,7 @@ from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, ToolsetToo
 from .._agents.covers import Copy, running_on
 from .._agents.runs import ToolCall
 from .._functions.context import CalledInStep, execution_for
+from .._worker.state import setting
 from ..errors import UsageError
 from ._deferrals import checking_deferral
 
@@ -100,13 +99,8 @@ def refuse_nested_call(ctx: RunContext[Any], name: str) -> None:
         raise NeedsTask(name, {})
 
 
-@contextlib.contextmanager
-def relaying(relay: AbstractToolset[Any] | None, ctx: RunContext[Any]) -> Iterator[None]:
-    token = _route.set(_Route(relay, ctx.run_id) if relay else None)
-    try:
-        yield
-    finally:
-        _route.reset(token)
+def relaying(relay: AbstractToolset[Any] | None, ctx: RunContext[Any]) -> setting[Any]:
+    return setting(_route, _Route(relay, ctx.run_id) if relay else None)
 
 
 def relayed_call(call: ToolCall) -> ToolCall | None:

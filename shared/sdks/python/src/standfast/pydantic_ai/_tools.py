@@ -21,6 +21,7 @@ from .._functions.context import CalledInStep, execution_for
 from .._own_data.log import discard_changes
 from .._own_data.objects import is_application
 from .._own_data.ownership import workers_objects
+from .._worker.state import setting
 from ..definitions import Step, Task
 from ..types import Json
 from ._deferrals import with_deferral_check
@@ -52,12 +53,8 @@ def executing(call: ToolCall | None, *, is_kept: bool) -> Iterator[None]:
         while True:  # A wrapper toolset may call its tool again.
             yield replace(first, id="")
 
-    token, kept = _planned.set(calls(call) if call else None), kept_call.set(is_kept)
-    try:
+    with setting(_planned, calls(call) if call else None), setting(kept_call, is_kept):
         yield
-    finally:
-        _planned.reset(token)
-        kept_call.reset(kept)
 
 
 def shown_args(args: dict[str, Any]) -> Json:
