@@ -44,6 +44,8 @@ export interface Call {
   timeoutMs?: number;
   /** If false, the call is retried only when it certainly was not processed. */
   idempotent?: boolean;
+  /** Limits the pause before each retry. */
+  retryMsMax?: number;
 }
 
 export class Http {
@@ -97,7 +99,7 @@ export class Http {
         return await this.once<T>(call, signal);
       } catch (error) {
         signal?.throwIfAborted();
-        const delay = backoffMs(retries, error);
+        const delay = Math.min(backoffMs(retries, error), call.retryMsMax ?? Infinity);
         const mayRetry = call.idempotent === false ? wasNotProcessed(error) : isTransient(error);
         if (!mayRetry || performance.now() + delay > deadline) throw error;
         if (retries >= QUIET_RETRIES) this.warn(error);

@@ -2,7 +2,7 @@
 
 import type { Snapshot } from "../codec.js";
 import { ApiError } from "../errors.js";
-import { backoffMs, isTransient, pause } from "../transport/retry.js";
+import { pause } from "../transport/retry.js";
 
 /** The API's limits on a request, less 1 KiB for its other fields. */
 export const CHUNK_BYTES_MAX = 255 << 10;
@@ -11,7 +11,6 @@ const REQUEST_CHUNKS_MAX = 1000;
 const BUFFER_BYTES_MAX = 8 << 20;
 /** The pause after a request, so that a fast model does not cause one request per token. */
 const GATHER_MS = 20;
-const RETRY_MS_MAX = 1000;
 /** How long unsent chunks may delay the attempt's report while none of them is accepted. */
 const FINAL_MS = 30_000;
 
@@ -73,7 +72,7 @@ export class ChunkWriter {
   private async send(): Promise<void> {
     try {
       for (let batch = this.take(); batch; batch = this.take()) {
-        await this.deliver(batch);
+        await this.upload(batch, this.signal);
         this.finalTimer?.refresh();
         await pause(GATHER_MS, this.closed.signal);
       }
@@ -84,17 +83,5 @@ export class ChunkWriter {
       if (!isOver) console.warn(`${this.label}: streaming stopped: ${(error as Error).message}`);
     }
     this.sending = undefined;
-  }
-
-  private async deliver(batch: Batch): Promise<void> {
-    for (let retries = 0; ; retries++) {
-      try {
-        await this.upload(batch, this.signal);
-        return;
-      } catch (error) {
-        if (this.signal.aborted || !isTransient(error)) throw error;
-        await pause(Math.min(backoffMs(retries), RETRY_MS_MAX), this.signal);
-      }
-    }
   }
 }

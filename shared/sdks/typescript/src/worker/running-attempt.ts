@@ -16,7 +16,7 @@ import type {
 } from "../machine/types.js";
 import { inTrace } from "../tracing.js";
 import { ARTIFACT_MS, download } from "../transport/artifacts.js";
-import { type Http, LONG_POLL_MS, RESPONSE_MS } from "../transport/http.js";
+import { type Call, type Http, LONG_POLL_MS, RESPONSE_MS } from "../transport/http.js";
 import { pause } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import type { Workspaces } from "../workspace/workspaces.js";
@@ -250,12 +250,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     this.isLeftRunning = false;
     const send = async (route: string[], fields: object | undefined) => {
       if (!fields) return;
-      const body = { ...this.holder, ...fields };
       try {
-        await this.host.http.send(
-          { method: "POST", path: this.path(...route), body },
-          LATE_REPORT_MS,
-        );
+        await this.host.http.send(this.request(route, fields), LATE_REPORT_MS);
       } catch (error) {
         if (!isFenced(error)) console.warn(`${this.label}: its late end was not stored: ${error}`);
       }
@@ -308,13 +304,13 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   emit(chunk: Snapshot): void {
     if (this.machine.isOver) return;
-    const call = { method: "POST" as const, path: this.path("chunks") };
-    this.chunks ??= new ChunkWriter(
-      this.label,
-      (batch, signal) =>
-        this.host.http.once({ ...call, body: { ...this.holder, ...batch } }, signal),
-      this.endSignal(),
-    );
+    const upload = (batch: object, signal: AbortSignal) =>
+      this.host.http.send(
+        { ...this.request(["chunks"], batch), retryMsMax: 1000 },
+        Infinity,
+        signal,
+      );
+    this.chunks ??= new ChunkWriter(this.label, upload, this.endSignal());
     this.chunks.append(chunk);
   }
 
@@ -337,12 +333,10 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   }
 
   private async askLease<T extends { stop?: boolean }>(route: string, fields: object): Promise<T> {
-    const body = { ...this.holder, ...fields };
-    const call = { method: "POST" as const, path: this.path(route), body };
     const signal = AbortSignal.any([this.signal, this.endSignal()]);
     let response: T;
     try {
-      response = await this.host.http.send<T>(call, Infinity, signal);
+      response = await this.host.http.send<T>(this.request([route], fields), Infinity, signal);
     } catch (error) {
       if (!(error instanceof ApiError)) throw error;
       if (error.type === "limit_reached") throw new LimitReached(error.message);
@@ -375,13 +369,9 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   /** Sends one HTTP request about the attempt, without retries. */
   async post<T>(route: string[], fields: object, timeoutMs = RESPONSE_MS): Promise<T> {
-    const body = { ...this.holder, ...fields };
     const signal = this.endSignal();
     try {
-      return await this.host.http.once<T>(
-        { method: "POST", path: this.path(...route), body, timeoutMs },
-        signal,
-      );
+      return await this.host.http.once<T>({ ...this.request(route, fields), timeoutMs }, signal);
     } catch (error) {
       if (error instanceof ApiError && error.retryAfterMs) await pause(error.retryAfterMs, signal);
       throw error;
@@ -410,6 +400,10 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       if (!isFenced(error)) return; // heartbeats also detect a cancellation
     }
     this.handle({ type: "cancel_notice" });
+  }
+
+  private request(route: string[], fields: object): Call {
+    return { method: "POST", path: this.path(...route), body: { ...this.holder, ...fields } };
   }
 
   private path(...route: string[]): string[] {

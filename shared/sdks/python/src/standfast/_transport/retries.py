@@ -57,9 +57,9 @@ def backoff(longest: float = 5.0) -> Iterator[float]:
 class Retries:
     """The retry budget of one call."""
 
-    def __init__(self, patience: float, *, idempotent: bool = True) -> None:
+    def __init__(self, patience: float, *, idempotent: bool = True, longest: float = 5.0) -> None:
         self._patience, self._idempotent = patience, idempotent
-        self._delays = backoff()
+        self._delays = backoff(longest)
         self._started = time.monotonic()
 
     async def wait(self, error: Exception) -> None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections import deque
 
 from .._codec import dumps
 from .._transport.loops import TaskSet
-from .._transport.retries import backoff, is_transient
+from .._transport.retries import Retries
 from .._transport.session import Call, Session
 from ..errors import ApiError, StandfastError
 from ..types import Json
@@ -82,7 +83,8 @@ class ChunkWriter:
     async def _send(self) -> None:
         try:
             while self._buffer:
-                await self._deliver(self._next_request())
+                await self._session.send(self._next_request(), Retries(math.inf, longest=1.0))
+                self._accepted += 1
                 with contextlib.suppress(asyncio.TimeoutError):
                     await asyncio.wait_for(self._closed.wait(), GATHER_SECONDS)
         except StandfastError as error:
@@ -90,15 +92,3 @@ class ChunkWriter:
             self._buffer.clear()
             if not (isinstance(error, ApiError) and error.type == "fenced"):
                 log.warning("%s failed, so the attempt streams no more: %s", self._path, error)
-
-    async def _deliver(self, call: Call) -> None:
-        for delay in backoff(longest=1.0):
-            try:
-                await self._session.request(call)
-            except StandfastError as error:
-                if not is_transient(error):
-                    raise
-                await asyncio.sleep(delay)
-            else:
-                self._accepted += 1
-                return

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 
 from .._transport.loops import TaskSet
-from .._transport.retries import backoff, is_transient
+from .._transport.retries import Retries
 from .._transport.session import Call, Session
 from ..errors import StandfastError
 from ..types import Json
@@ -56,19 +57,12 @@ class LogWriter:
         with contextlib.suppress(asyncio.TimeoutError):
             await asyncio.wait_for(self._flushing.wait(), GATHER_SECONDS)
         self._flushing.clear()
-        delays = backoff(longest=1.0)
         while self._buffer:
             # Decoding drops a character that the limit has split.
             text = self._buffer[:REQUEST_BYTES_MAX].decode(errors="ignore").encode()
             params = {**self._holder, "offset": self._offset}
-            try:
-                await self._session.request(
-                    Call("POST", self._path, text, params, "text/plain; charset=utf-8")
-                )
-            except StandfastError as error:
-                if is_transient(error):
-                    await asyncio.sleep(next(delays))
-                    continue
-            else:
+            call = Call("POST", self._path, text, params, "text/plain; charset=utf-8")
+            with contextlib.suppress(StandfastError):
+                await self._session.send(call, Retries(math.inf, longest=1.0))
                 self._offset += len(text)
             del self._buffer[: len(text)]
