@@ -9,8 +9,8 @@ from .._functions.context import CalledInStep, execution_for
 from .._functions.versions import Since
 from .._own_data.log import discard_changes
 from .._worker.state import current
-from ..errors import StandfastError, StepFailed
-from .failures import restored, stored_failure
+from ..errors import StepFailed
+from .failures import classified, restored, stored_failure
 from .results import split_details, with_details
 from .runs import Run, framework_step
 
@@ -32,14 +32,11 @@ async def call_back(
 
     async def body(_: Any) -> Any:
         try:
-            return await work()
+            with classified(lambda error: stored_failure(error, permanent=True)):
+                return await work()
         except CalledInStep:
             discard_changes(execution, id)
             return with_details(None, {_MOVED: True})
-        except StandfastError:
-            raise
-        except Exception as error:
-            raise stored_failure(error, permanent=True) from error
 
     try:
         stored = await framework_step(id, body, context, function)

@@ -15,6 +15,7 @@ from .langchain_hook import fail_task
 from .supplied import SuppliedChanges
 
 Body = Callable[[Any], Awaitable[Any]]
+"""Receives the step's input as stored, and returns its output."""
 
 
 async def with_changes(

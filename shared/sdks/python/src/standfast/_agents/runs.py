@@ -45,7 +45,7 @@ from ..definitions import Step, Task
 from ..errors import UsageError
 from ..types import Json
 from .access import Access
-from .contexts import with_changes
+from .contexts import Body, with_changes
 from .covers import Copy, Covers
 from .failures import without_retry
 from .metering import has_budget, limited_meters, upper_estimate
@@ -62,9 +62,6 @@ MODEL_ATTEMPTS = 5
 
 PROMPT_BYTES_MAX = 200
 """How much of the prompt a model call shows as its input."""
-
-Body = Callable[[Any], Awaitable[Any]]
-"""Receives the step's input as stored, and returns its output."""
 
 _active: weakref.WeakKeyDictionary[Execution, set[tuple[str, ...]]] = weakref.WeakKeyDictionary()
 _estimated_tokens: ContextVar[int | None] = ContextVar("standfast.input_tokens", default=None)
@@ -269,7 +266,7 @@ class Run:
             return await send()
 
         shown = {"model": models[0].name, **self._shown}
-        call = _inline(id, MODEL, [id, self._prompt], shown, fields)
+        call = inline(MODEL, [id, self._prompt], shown, fields, id=id)
         call.is_interruptible, call.is_model_call = options.get("interruptible", True), True
         output = await _run_step(call, body)
         if parts is not None and (counted := counted_tokens(output)):
@@ -294,7 +291,7 @@ async def call_tool(call: ToolCall, args: Json, body: Body) -> Any:
     except ValueError as error:
         raise UsageError(str(error)) from None
     uses, fields, covers = _handler_name(call.name), tool_fields(call.fields()), call.covers()
-    execution, made = execution_for(uses), _inline(call.id, uses, call.sent, args, fields)
+    execution, made = execution_for(uses), inline(uses, call.sent, args, fields, id=call.id)
     made.is_interruptible = call.options.get("interruptible", False)
     if is_guarded := needs_approval(fields) or call.has_effect:
         covers.stored_args = args
@@ -433,8 +430,10 @@ class _BodyHandler(InlineHandler):
         return functools.partial(self.function, value)
 
 
-def _inline(id: str, uses: str, identity: Any, args: Any, fields: Json) -> Call:
-    step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields)}
+def inline(
+    uses: str, identity: Any, args: Any = None, fields: Json | None = None, *, id: str = ""
+) -> Call:
+    step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields or {})}
     call = Call(uses, f"inline:{uses}", identity, step, lambda output: output, "inline")
     call.id = id
     return call
@@ -449,7 +448,7 @@ async def _make(call: Call, body: Body) -> Any:
 
 
 async def framework_step(id: str, body: Body, context: Any, code: Any = None) -> Any:
-    return await _run_step(_inline(id, FRAMEWORK, id, None, {}), body, context, code)
+    return await _run_step(inline(FRAMEWORK, id, id=id), body, context, code)
 
 
 async def _run_step(call: Call, body: Body, context: Any = None, code: Any = None) -> Any:

@@ -10,18 +10,18 @@ from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
 
-from .._agents.failures import stored_failure
+from .._agents.failures import classified
 from .._agents.langchain_hook import EmbeddingMethod, is_embedding
 from .._agents.metering import metering, metering_sync
 from .._agents.prices import ModelName
-from .._agents.runs import MODEL, MODEL_ATTEMPTS
+from .._agents.runs import MODEL, MODEL_ATTEMPTS, inline
 from .._functions.steps import step_fields
 from .._worker.handoffs import owner
 from .._worker.state import current, setting
-from ..errors import CallError, StandfastError
+from ..errors import CallError
 from ..types import Json
 from ._events import is_restoring
-from ._journal import Journal, inline, original_error
+from ._journal import Journal, original_error
 from ._scopes import active, can_call, drive, finished, in_thread, on_task
 
 
@@ -74,13 +74,9 @@ class _Request:
         raise error
 
     async def _attempt(self, _: Any) -> list[str]:
-        try:
+        with classified():
             work = self._send()
             result = await (in_thread(lambda: drive(work)) if self.method.is_sync else work)
-        except StandfastError:
-            raise
-        except Exception as error:
-            raise stored_failure(error) from error
         vectors = [result] if self._is_query else result
         return [base64.b64encode(struct.pack(f"<{len(it)}d", *it)).decode() for it in vectors]
 

@@ -14,14 +14,14 @@ from langgraph.types import Command, GraphOutput, Interrupt, StateSnapshot
 
 from .._agents.covers import Covers
 from .._agents.failures import REFUSALS, Declined
-from .._agents.runs import FRAMEWORK, _handler_name
+from .._agents.runs import FRAMEWORK, _handler_name, inline
 from .._codec.markers import mark
 from .._functions.calls import Call
 from .._functions.context import execution_for
 from .._functions.steps import NO_EFFECT
 from ..types import Json
 from ._extras import split_extras
-from ._journal import Journal, inline
+from ._journal import Journal
 from ._reviews import note_approval, proposals_for
 from ._values import shown
 

@@ -15,9 +15,9 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from .._agents.contexts import with_changes
+from .._agents.contexts import Body, with_changes
 from .._agents.failures import restored
-from .._agents.runs import FRAMEWORK, Body, _BodyHandler, _estimated
+from .._agents.runs import FRAMEWORK, _BodyHandler, inline
 from .._codec.markers import unmark
 from .._functions.calls import Call
 from .._functions.clock import unrecorded
@@ -233,11 +233,6 @@ class Journal:
 
 def _order(record: Record) -> tuple[int, int, str]:
     return record.hint.seen if record.hint else 0, len(record.id), record.id
-
-
-def inline(uses: str, identity: Any, args: Any = None, fields: Json | None = None) -> Call:
-    step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields or {})}
-    return Call(uses, f"inline:{uses}", identity, step, lambda output: output, "inline")
 
 
 def value(slot: Slot, stored: Any) -> Call:

@@ -24,7 +24,7 @@ from .._agents.failures import StreamEnded, stored_failure
 from .._agents.langchain_usage import PROVIDERS, emit, finish_reason, record_usage
 from .._agents.metering import ModelCall, has_budget, metering, metering_sync, upper_estimate
 from .._agents.prices import FAKE, ModelName
-from .._agents.runs import MODEL, MODEL_ATTEMPTS, PROMPT_BYTES_MAX
+from .._agents.runs import MODEL, MODEL_ATTEMPTS, PROMPT_BYTES_MAX, inline
 from .._agents.terms import terms_of
 from .._agents.tokens import Parts, measure, most_tokens
 from .._codec import clip
@@ -36,7 +36,7 @@ from .._worker.state import current
 from ..errors import CallError, StandfastError
 from ..types import Json
 from ._callbacks import covered, model_start, note
-from ._journal import Journal, inline, original_error
+from ._journal import Journal, original_error
 from ._replies import FOR_EVENTS, load_chunks, load_result, store_reply, with_stored_id
 from ._runs import graph_runs
 from ._scopes import active, can_call, drive, in_thread, on_task, refuse

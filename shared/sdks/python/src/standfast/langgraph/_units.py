@@ -20,10 +20,10 @@ from langgraph.errors import GraphInterrupt, ParentCommand
 from langgraph.types import interrupt
 
 from .._agents.access import Access
-from .._agents.contexts import with_changes
+from .._agents.contexts import Body, with_changes
 from .._agents.covers import Copy, Covers
 from .._agents.failures import Declined, renamed, stored_failure
-from .._agents.runs import Body, _handler_name, is_retried, tool_fields
+from .._agents.runs import _handler_name, inline, is_retried, tool_fields
 from .._codec import dumps
 from .._codec.markers import mark, unmark
 from .._functions.context import execution_for
@@ -46,7 +46,7 @@ from ..types import Json
 from ._covers import context_of, copied
 from ._events import repeat
 from ._extras import split_extras
-from ._journal import Journal, Slot, inline, original_error, value
+from ._journal import Journal, Slot, original_error, value
 from ._restarts import PastCall, enclosing_graphs, note_effect, recall, reuse
 from ._runs import Recording, graph_runs, run_context
 from ._scopes import drive, on_task, refuse, repeated, stop

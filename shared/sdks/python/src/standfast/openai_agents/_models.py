@@ -12,7 +12,7 @@ import agents
 from agents import Model, ModelProvider, ModelResponse, ModelRetryAdviceRequest, Usage
 
 from .._agents import wire
-from .._agents.failures import StreamEnded, restored, stored_failure
+from .._agents.failures import StreamEnded, classified, restored, stored_failure
 from .._agents.metering import ModelCall, metering
 from .._agents.prices import ModelName
 from .._agents.runs import ModelRequest
@@ -20,7 +20,7 @@ from .._agents.terms import terms_of
 from .._codec import encode
 from .._functions.branches import stream_ended
 from .._worker.state import current
-from ..errors import StandfastError, StepFailed
+from ..errors import StepFailed
 from ..types import Json
 from . import _responses as responses
 from ._replies import Reply, client_of
@@ -126,12 +126,8 @@ class _Request:
 
     async def step(self, run: AgentRun, send: Any) -> Json:
         async def body() -> Any:
-            try:
+            with classified(lambda error: self._failure(error, "retry" in run.model_step)):
                 return await send()
-            except StandfastError:
-                raise
-            except Exception as error:
-                raise self._failure(error, "retry" in run.model_step) from error
 
         run.note_model_call()
         self.given["input"] = run.order.sorted(self.given["input"])

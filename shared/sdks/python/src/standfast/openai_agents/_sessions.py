@@ -15,12 +15,13 @@ from typing import Any, cast
 
 from agents import RunContextWrapper, SessionABC, SQLiteSession, Usage
 
+from .._agents.contexts import Body
 from .._agents.failures import classified, restored, stored_failure
 from .._agents.metering import record_unreserved
 from .._agents.prices import ModelName
 from .._agents.prices import Usage as PricedUsage
 from .._agents.results import pack_result, split_details, unpack_result, with_details
-from .._agents.runs import Body, framework_step
+from .._agents.runs import framework_step
 from .._codec import encode
 from .._functions.context import execution_for, scopes
 from .._own_data.objects import has_parts

@@ -18,7 +18,15 @@ from agents.tool_context import ToolContext
 from typing_extensions import Unpack
 
 from .._agents.covers import running_on
-from .._agents.failures import REFUSALS, Declined, refusal, renamed, restored, stored_failure
+from .._agents.failures import (
+    REFUSALS,
+    Declined,
+    classified,
+    refusal,
+    renamed,
+    restored,
+    stored_failure,
+)
 from .._agents.openai_hook import is_implicit
 from .._agents.results import pack_result, split_details, unpack_result, with_details
 from .._agents.runs import (
@@ -316,12 +324,8 @@ class _Invocation:
         is_result = error is self._timeout and self._tool.timeout_behavior == "error_as_result"
         if self._call.has_effect or ("retry" in self._call.options and not is_result):
             raise error
-        try:
+        with classified(lambda unhandled: stored_failure(unhandled, permanent=True)):
             return await self._for_model(error)
-        except StandfastError:
-            raise
-        except Exception as unhandled:
-            raise stored_failure(unhandled, permanent=True) from unhandled
 
     def _details(self) -> Json:
         """Returns what the SDK has noted in the tool's context, such as an MCP server's data.
