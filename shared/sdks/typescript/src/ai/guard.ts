@@ -157,9 +157,7 @@ function explainSkipped(execution: Execution, model: string): string {
 }
 
 function watchOf(execution: Execution): Watch {
-  const watch = watches.get(execution) ?? new Watch(execution);
-  watches.set(execution, watch);
-  return watch;
+  return watches.getOrInsertComputed(execution, () => new Watch(execution));
 }
 
 /** `check` returns the reason to stop. A task that has already passed this point continues. */

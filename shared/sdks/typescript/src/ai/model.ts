@@ -141,8 +141,7 @@ class ModelSteps {
     const request = steering ? await steering.apply(given, model, convert) : given;
     // The AI SDK takes a stop for a tool's error and continues, which must not fail the cleanup.
     if (execution.conversation && execution.cleanup?.hasBegun) throw execution.cleanup.error;
-    const counts = this.counts.get(execution) ?? new Map();
-    this.counts.set(execution, counts);
+    const counts = this.counts.getOrInsert(execution, new Map());
     const prompt = new Prompt(request);
     const budget = this.budget(request, prompt.tokens(counts));
     const conversation = prompt.identity;

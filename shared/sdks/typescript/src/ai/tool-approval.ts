@@ -65,9 +65,8 @@ function decide(status: Status, call: Call, tools: Tools, isComputed: boolean): 
   noteHandled(execution, call.toolCallId);
   if (type === "denied") return status;
   const needsApproval = type === "user-approval";
-  const queues = decisions.get(execution) ?? new Map<string, Decision[]>();
-  const queue = [...(queues.get(keyOf(call)) ?? []), { needsApproval, reason, isComputed }];
-  decisions.set(execution, queues.set(keyOf(call), queue));
+  const queues = decisions.getOrInsert(execution, new Map<string, Decision[]>());
+  queues.getOrInsert(keyOf(call), []).push({ needsApproval, reason, isComputed });
   return needsApproval ? "not-applicable" : status;
 }
 

@@ -58,14 +58,13 @@ export class Transcript {
   ) {
     // Steering messages are placed relative to these.
     turn.beforeSave.unshift((isStopped) => isStopped && this.addToHistory());
-    transcripts.set(turn, this);
   }
 
   /** Returns `undefined` unless a turn is being replayed up to its stop or failure. */
   static of(execution: Execution): Transcript | undefined {
     const turn = execution.conversation;
     if (!turn || !execution.isBeforeCleanup) return undefined;
-    return transcripts.get(turn) ?? new Transcript(execution, turn);
+    return transcripts.getOrInsertComputed(turn, () => new Transcript(execution, turn));
   }
 
   /** Takes the last results as the model sees them. Returns a function that notes the reply. */
@@ -188,8 +187,7 @@ function contentOf(reply: Reply): Part[] {
     const type = /^(text|reasoning|tool-call)\b/.exec(it.type)?.[0];
     if (!type || ("providerExecuted" in it && it.providerExecuted)) continue;
     const key = "id" in it ? `${type} ${it.id}` : it;
-    const part = parts.get(key) ?? { type };
-    parts.set(key, part);
+    const part = parts.getOrInsert(key, { type });
     if ("providerMetadata" in it && it.providerMetadata) part.providerOptions = it.providerMetadata;
     if (it.type === "tool-call") [part.toolCallId, part.toolName] = [it.toolCallId, it.toolName];
     else part.text = (part.text ?? "") + ("delta" in it ? it.delta : "text" in it ? it.text : "");

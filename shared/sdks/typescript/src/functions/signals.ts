@@ -127,9 +127,7 @@ export class Signals {
   }
 
   private channel(key: string): Channel {
-    const channel = this.channels.get(key) ?? { waits: [], unread: [] };
-    this.channels.set(key, channel);
-    return channel;
+    return this.channels.getOrInsert(key, { waits: [], unread: [] });
   }
 
   private enter(wait: Wait): void {

@@ -30,9 +30,7 @@ export class Reservations {
   private constructor(private readonly attempt: Attempt) {}
 
   static of(attempt: Attempt): Reservations {
-    const reservations = byAttempt.get(attempt) ?? new Reservations(attempt);
-    byAttempt.set(attempt, reservations);
-    return reservations;
+    return byAttempt.getOrInsertComputed(attempt, () => new Reservations(attempt));
   }
 
   /** Waits until the call has its share, or throws `LimitReached`. */

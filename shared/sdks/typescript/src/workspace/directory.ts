@@ -1,6 +1,6 @@
 // One local copy of a task's workspace.
 
-import { type FileHandle, mkdtemp, open } from "node:fs/promises";
+import { mkdtemp, open } from "node:fs/promises";
 import { remove } from "./folder.js";
 import { restore } from "./restore.js";
 import { type Index, isSameIndex, scan, waitForTick } from "./scan.js";
@@ -28,12 +28,11 @@ export class Directory {
 
   /** Applies the downloaded changes, which lead to `snapshot`. */
   async applySpool(snapshot: string, signal: AbortSignal): Promise<void> {
-    await this.withSpool("r", async (spool) => {
-      await restore(this.path, spool, signal);
-      this.index = await scan(this.path, signal);
-      this.snapshot = snapshot;
-      await waitForTick(spool);
-    });
+    await using spool = await open(this.spool);
+    await restore(this.path, spool, signal);
+    this.index = await scan(this.path, signal);
+    this.snapshot = snapshot;
+    await waitForTick(spool);
     await remove(this.spool);
   }
 
@@ -41,21 +40,15 @@ export class Directory {
   async spoolChanges(signal: AbortSignal): Promise<number> {
     const current = await scan(this.path, signal);
     if (isSameIndex(this.index, current)) return 0;
-    return this.withSpool("w", async (spool) => {
-      await waitForTick(spool);
-      await writeChanges(this.path, { old: this.index, current }, spool, signal);
-      this.index = current;
-      return (await spool.stat()).size;
-    });
+    await using spool = await open(this.spool, "w");
+    await waitForTick(spool);
+    await writeChanges(this.path, { old: this.index, current }, spool, signal);
+    this.index = current;
+    return (await spool.stat()).size;
   }
 
   async delete(): Promise<void> {
     await remove(this.path);
     await remove(this.spool);
-  }
-
-  private async withSpool<T>(flags: string, use: (spool: FileHandle) => Promise<T>): Promise<T> {
-    const spool = await open(this.spool, flags);
-    return use(spool).finally(() => spool.close());
   }
 }

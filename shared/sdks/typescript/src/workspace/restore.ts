@@ -106,23 +106,19 @@ class Target {
   }
 
   private async write(path: string, record: FileRecord, content: Part): Promise<void> {
-    const file = await open(path, "wx", record.executable ? 0o777 : 0o666);
-    try {
-      const parts: Buffer[] = [];
-      for await (const part of content) {
-        if (record.root) parts.push(part);
-        else await file.appendFile(part);
-      }
-      if (record.root) {
-        // The new modification time invalidates bytecode that contains the old location.
-        await file.appendFile(relocate(Buffer.concat(parts).toString(), record, this.root));
-      } else {
-        // Without the margin, floating-point rounding could result in the previous millisecond.
-        const seconds = (record.mtime_ms + 0.01) / 1000;
-        await file.utimes(seconds, seconds);
-      }
-    } finally {
-      await file.close();
+    await using file = await open(path, "wx", record.executable ? 0o777 : 0o666);
+    const parts: Buffer[] = [];
+    for await (const part of content) {
+      if (record.root) parts.push(part);
+      else await file.appendFile(part);
+    }
+    if (record.root) {
+      // The new modification time invalidates bytecode that contains the old location.
+      await file.appendFile(relocate(Buffer.concat(parts).toString(), record, this.root));
+    } else {
+      // Without the margin, floating-point rounding could result in the previous millisecond.
+      const seconds = (record.mtime_ms + 0.01) / 1000;
+      await file.utimes(seconds, seconds);
     }
   }
 }

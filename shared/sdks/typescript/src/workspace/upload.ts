@@ -55,19 +55,15 @@ async function* content(root: string, path: string, entry: FileEntry): AsyncGene
       `workspace file ${JSON.stringify(path)} changed while it was saved; ` +
         "stop background processes before the step returns",
     );
-  const file = await open(`${root}/${path}`);
-  try {
-    // With another inode, the path may have become a link since the scan.
-    if ((await file.stat({ bigint: true })).ino !== entry.inode) throw changed();
-    for (let remaining = entry.size; remaining > 0;) {
-      const buffer = Buffer.allocUnsafe(Math.min(remaining, COPY_BYTES));
-      const { bytesRead } = await file.read(buffer, 0, buffer.length);
-      if (bytesRead === 0) throw changed();
-      remaining -= bytesRead;
-      yield buffer.subarray(0, bytesRead);
-    }
-  } finally {
-    await file.close();
+  await using file = await open(`${root}/${path}`);
+  // With another inode, the path may have become a link since the scan.
+  if ((await file.stat({ bigint: true })).ino !== entry.inode) throw changed();
+  for (let remaining = entry.size; remaining > 0;) {
+    const buffer = Buffer.allocUnsafe(Math.min(remaining, COPY_BYTES));
+    const { bytesRead } = await file.read(buffer, 0, buffer.length);
+    if (bytesRead === 0) throw changed();
+    remaining -= bytesRead;
+    yield buffer.subarray(0, bytesRead);
   }
 }
 
