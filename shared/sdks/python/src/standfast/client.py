@@ -13,7 +13,7 @@ from ._client.delegating import binds_at_call
 from ._client.operations import Operations
 from ._client.plans import NO_INPUT, HandlerCall, encode_plan, function_plan
 from ._client.submissions import accepted, batch_item, batch_items
-from ._delegation import OMITTED, Delegation, Id
+from ._delegation import OMITTED, Id
 from ._transport.endpoint import DEFAULT_URL, Target
 from ._transport.loops import block_on
 from ._transport.retries import PATIENCE_SECONDS
@@ -57,8 +57,9 @@ class Client(BlockingOperations):
         user: Id = OMITTED,
         groups: Iterable[Id] | None = None,
     ) -> None:
-        delegation = Delegation.of(tenant, user, groups)
-        self._operations = Operations(Target.of(url, token), patience, delegation)
+        self._operations = Operations(
+            url, token, patience=patience, tenant=tenant, user=user, groups=groups
+        )
 
     @classmethod
     def local(cls, folder: str | Path | None = None, **options: Any) -> Self:
@@ -242,19 +243,6 @@ class Client(BlockingOperations):
 @binds_at_call
 class AsyncClient(Operations):
     """The asyncio version of `Client`, with the same arguments and methods."""
-
-    def __init__(
-        self,
-        url: str | None = None,
-        token: str | None = None,
-        *,
-        patience: float = PATIENCE_SECONDS,
-        tenant: Id = OMITTED,
-        user: Id = OMITTED,
-        groups: Iterable[Id] | None = None,
-    ) -> None:
-        delegation = Delegation.of(tenant, user, groups)
-        super().__init__(Target.of(url, token), patience, delegation)
 
     @classmethod
     def local(cls, folder: str | Path | None = None, **options: Any) -> Self:

@@ -2,6 +2,7 @@
 
 import { format, inspect, stripVTControlCharacters } from "node:util";
 import { shared } from "../copies.js";
+import { parseObject } from "../fetch/events.js";
 import { activeAttempt, activeTask, runOutsideTask } from "../functions/context.js";
 import { inTask } from "../functions/direct-calls.js";
 
@@ -73,7 +74,8 @@ function capture(method: Method, write: Write, args: unknown[]): void {
     if (text.startsWith(`standfast: ${source.task}`)) write(first, ...rest);
     else if (source.isSensitive) write(`${label} ${WITHHELD}`);
     else if (method === "dir") console.log(label, masked);
-    else if (isJsonObject(masked)) write(withIds(masked, source));
+    else if (masked.startsWith('{"') && masked.endsWith("}") && parseObject(masked))
+      write(withIds(masked, source));
     else if (typeof first === "string") write(`${label} ${first}`, ...rest);
     else write(label, ...args);
   });
@@ -83,14 +85,4 @@ function capture(method: Method, write: Write, args: unknown[]): void {
 function withIds(json: string, { task, step }: { task: string; step: string }): string {
   const ids = JSON.stringify({ standfast_task: task, standfast_step: step });
   return `${json.slice(0, -1)},${ids.slice(1)}`;
-}
-
-function isJsonObject(text: string): boolean {
-  if (!text.startsWith('{"') || !text.endsWith("}")) return false;
-  try {
-    JSON.parse(text);
-    return true;
-  } catch {
-    return false;
-  }
 }

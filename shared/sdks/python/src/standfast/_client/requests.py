@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from typing import Any, TypeVar, cast
 
 from typing_extensions import Self
 
 from .. import types
 from .._codec import Channel, dumps, encode, pack
-from .._delegation import NO_DELEGATION, Delegation
+from .._delegation import OMITTED, Delegation, Id
 from .._transport.endpoint import Target
+from .._transport.retries import PATIENCE_SECONDS
 from .._transport.session import RESPONSE_SECONDS, Call, path
 from ..errors import StandfastError
 from ..types import Json
@@ -67,10 +68,17 @@ class Requests:
     """Bound copies share the connections of their client."""
 
     def __init__(
-        self, target: Target, patience: float, delegation: Delegation = NO_DELEGATION
+        self,
+        url: str | None = None,
+        token: str | None = None,
+        *,
+        patience: float = PATIENCE_SECONDS,
+        tenant: Id = OMITTED,
+        user: Id = OMITTED,
+        groups: Iterable[Id] | None = None,
     ) -> None:
-        self._connections = Connections(target, patience)
-        self._delegation, self._is_bound = delegation, False
+        self._delegation, self._is_bound = Delegation.of(tenant, user, groups), False
+        self._connections = Connections(Target.of(url, token), patience)
 
     def _bound(self) -> Self:
         """Returns a copy that keeps the current tenant and user."""

@@ -32,7 +32,7 @@ from .._functions.branches import stream_ended
 from .._functions.steps import step_fields
 from .._sensitive import with_names
 from .._worker.handoffs import owner
-from .._worker.state import current
+from .._worker.state import current, setting
 from ..errors import CallError, StandfastError
 from ..types import Json
 from ._callbacks import covered, model_start, note
@@ -289,9 +289,10 @@ class _Request:
             call.added_limit = None  # Its reply is still charged, and stops the next call.
         if call.added_limit:  # A bound `max_tokens=None` would override it.
             self._settings = {k: v for k, v in self._settings.items() if k not in _LIMITS}
-        sending, scope = _is_sending.set(True), active.set(None)
+            model = model.model_copy(update={field: call.added_limit})
         try:
-            yield model.model_copy(update={field: call.added_limit}) if call.added_limit else model
+            with setting(_is_sending, True), setting(active, None):
+                yield model
         except Exception as error:
             # The OpenAI client raises these for structured output that it cannot parse.
             if completion := getattr(error, "completion", None):
@@ -300,9 +301,6 @@ class _Request:
                 is_cut = any(it["type"] == "json_invalid" for it in error.errors())
                 call.mark_truncated() if is_cut else call.mark_billed()
             raise
-        finally:
-            active.reset(scope)
-            _is_sending.reset(sending)
 
     def _end(self, call: ModelCall, result: ChatResult | None, chunks: list[Any]) -> Json:
         is_strict = getattr(self._model, "require_finish_signal", None) is not False

@@ -263,10 +263,8 @@ def _join_turn(
 @contextlib.contextmanager
 def _activated(run: AgentRun | None, options: Json) -> Iterator[None]:
     """Also replaces the configuration and the session in `options`."""
-    with contextlib.ExitStack() as stack:
-        stack.callback(active.reset, active.set(run))
-        options["run_config"] = configure(options.get("run_config"))
-        stack.callback(run_config.reset, run_config.set(options["run_config"]))
+    with setting(active, run), setting(run_config, config := configure(options.get("run_config"))):
+        options["run_config"] = config
         if options.get("session") is not None:
             options["session"] = durable_session(options["session"])
         yield
