@@ -12,9 +12,8 @@ from .symbols import ROOT, Symbol
 PLAIN_MODULES = ("amqp", "sync")
 #: These types mirror the HTTP API, which documents their fields.
 RESPONSES = "standfast.types._responses."
-#: `Client` derives its methods from the async ones, as in `wait = _method(Operations.wait)`.
-BLOCKING = re.compile(r"_(?:method|iterator)\(\w+\.(\w+)\)")
-OPERATIONS = "_client.operations.Operations"
+#: Blocking methods derive from the async ones, as in `wait = _method(Operations.wait)`.
+BLOCKING = re.compile(r"_(?:method|iterator)\(([\w.]+)\)")
 #: The SDK creates these and most errors, so their constructors are not part of the API.
 NOT_CONSTRUCTED = re.compile(
     r"Step|Task|Conversation|\w*(Attempt|Callback|Handle|Turn|Run|Call)|CallInfo|Feedback"
@@ -107,9 +106,14 @@ def describe_member(item: griffe.Object) -> Symbol:
     if not isinstance(item, griffe.Attribute):
         return describe(item)
     if wrapped := BLOCKING.fullmatch(str(item.value)):
-        operation = item.package[OPERATIONS].all_members[wrapped[1]]
-        symbol = describe(operation.final_target if operation.is_alias else operation)
-        blocking = symbol.signature.removeprefix("async ")
+        assert item.parent
+        owner, _, name = wrapped[1].rpartition(".")
+        operation = (item.module[owner] if owner else item.parent).all_members[name]
+        symbol = describe(
+            operation.final_target if isinstance(operation, griffe.Alias) else operation
+        )
+        blocking = symbol.signature.removeprefix("async ").replace(name, item.name, 1)
+        symbol.name = item.name
         symbol.signature = re.sub(r"Async\w+\[(\w+)(, None)?\]$", r"Iterator[\1]", blocking)
         return symbol
     return Symbol(item.name, "field", doc_of(item), shortened(str(item.annotation or "")))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from uuid import UUID
@@ -16,7 +16,7 @@ from ._client.message_ids import message_id
 from ._client.operations import Operations
 from ._client.plans import function_fields
 from ._client.results import output_of
-from ._client.wrappers import iterate
+from ._client.wrappers import Blocking, _iterator, _method
 from ._codec import Channel, pack
 from ._floor import overridden
 from ._functions.states import decode_state
@@ -58,26 +58,6 @@ class _Turn:
         return kind(self._mailbox.operations, task, self._result_type)
 
 
-class Turn(_Turn, Generic[R]):
-    """A stored message, and the turn that handles it."""
-
-    def result(self, timeout: Timeout = None) -> R:
-        """Waits for the turn's result. Raises like `TaskHandle.result`."""
-        return cast(R, output_of(block_on(self._result(timeout)), self._result_type))
-
-    def task(self, timeout: Timeout = None) -> TaskHandle[R]:
-        """Waits for the turn to start. Its task has its stream, approvals and effects."""
-        return cast(TaskHandle[R], block_on(self._task(TaskHandle, timeout)))
-
-    def edit(self, message: Any) -> RewindPlan:
-        """Replaces the message, and runs its turn and all later ones again."""
-        return block_on(self._mailbox.edit(self.number, self.id, message))
-
-    def stop(self) -> bool:
-        """Stops this turn, even before it starts. Returns false if it has already ended."""
-        return block_on(self._mailbox.stop(self.number))
-
-
 class AsyncTurn(_Turn, Generic[R]):
     """The asyncio version of `Turn`."""
 
@@ -98,8 +78,23 @@ class AsyncTurn(_Turn, Generic[R]):
         return await self._mailbox.stop(self.number)
 
 
+class Turn(_Turn, Blocking, Generic[R]):
+    """A stored message, and the turn that handles it."""
+
+    def result(self, timeout: Timeout = None) -> R:
+        """Waits for the turn's result. Raises like `TaskHandle.result`."""
+        return cast(R, output_of(block_on(self._result(timeout)), self._result_type))
+
+    def task(self, timeout: Timeout = None) -> TaskHandle[R]:
+        """Waits for the turn to start. Its task has its stream, approvals and effects."""
+        return cast(TaskHandle[R], block_on(self._task(TaskHandle, timeout)))
+
+    edit = _method(AsyncTurn.edit)
+    stop = _method(AsyncTurn.stop)
+
+
 @binds_at_call
-class Conversation(Generic[S, M, R]):
+class Conversation(Blocking, Generic[S, M, R]):
     """Handles the messages of each key one turn at a time, and keeps a state between turns."""
 
     #: The undecorated function, if this process defines it. Calling it is never durable.
@@ -154,89 +149,75 @@ class Conversation(Generic[S, M, R]):
         """The asyncio version of `state`."""
         return self._state(await self._mailbox(key).get("state"))
 
-    def info(self, key: Key) -> ConversationInfo | None:
+    async def info_async(self, key: Key) -> ConversationInfo | None:
         """Describes the conversation, or returns `None` for an unknown key.
 
         The result has its `status`, the number of `waiting` messages and the spending in `limits`.
         `turn` has the `number`, `task` and `state` of the latest turn.
         """
-        return block_on(self._mailbox(key).info())
-
-    async def info_async(self, key: Key) -> ConversationInfo | None:
-        """The asyncio version of `info`."""
         return await self._mailbox(key).info()
 
-    def stop(self, key: Key, turn: int | None = None) -> bool:
+    info = _method(info_async)
+
+    async def stop_async(self, key: Key, turn: int | None = None) -> bool:
         """Stops a turn, by default the running one. Returns false if it has already ended.
 
         Pass the number of the turn that the user saw, so that a late click cannot stop the next.
         """
-        return block_on(self._mailbox(key).stop(turn))
-
-    async def stop_async(self, key: Key, turn: int | None = None) -> bool:
-        """The asyncio version of `stop`."""
         return await self._mailbox(key).stop(turn)
 
-    def close(self, key: Key) -> bool:
+    stop = _method(stop_async)
+
+    async def close_async(self, key: Key) -> bool:
         """Stops the running turn, and discards the waiting messages and the state.
 
         Returns false if the key has no open conversation. A later message opens a new one.
         """
-        return block_on(self._mailbox(key).close())
-
-    async def close_async(self, key: Key) -> bool:
-        """The asyncio version of `close`."""
         return await self._mailbox(key).close()
 
-    def stream(
-        self, key: Key, after: str | None = None, *, from_turn: int = 0
-    ) -> Iterator[ConversationEvent]:
-        """Yields the messages and chunks of all turns, past and future, until it is closed.
-
-        `after` is the `id` of the last event that you have. The stream reconnects automatically.
-        """
-        return iterate(self._mailbox(key).stream(after, from_turn))
+    close = _method(close_async)
 
     def stream_async(
         self, key: Key, after: str | None = None, *, from_turn: int = 0
     ) -> AsyncGenerator[ConversationEvent, None]:
-        """The asyncio version of `stream`."""
+        """Yields the messages and chunks of all turns, past and future, until it is closed.
+
+        `after` is the `id` of the last event that you have. The stream reconnects automatically.
+        """
         return self._mailbox(key).stream(after, from_turn)
 
-    def published(self, key: Key) -> Json:
-        """Returns the values that the turns have published. No worker is needed."""
-        return block_on(self._mailbox(key).published().values())
+    stream = _iterator(stream_async)
 
     async def published_async(self, key: Key) -> Json:
-        """The asyncio version of `published`."""
+        """Returns the values that the turns have published. No worker is needed."""
         return await self._mailbox(key).published().values()
 
-    def wait_published(self, key: Key, name: str, timeout: Timeout = None) -> Any:
-        """Waits until a value is published as `name`, and returns it. Raises `ResultTimeout`."""
-        return block_on(self._mailbox(key).published().wait(name, timeout))
+    published = _method(published_async)
 
     async def wait_published_async(self, key: Key, name: str, timeout: Timeout = None) -> Any:
-        """The asyncio version of `wait_published`."""
+        """Waits until a value is published as `name`, and returns it. Raises `ResultTimeout`."""
         return await self._mailbox(key).published().wait(name, timeout)
 
-    def watch_published(self, key: Key) -> Iterator[Json]:
-        """Yields all published values, now and when they change. It never ends."""
-        return iterate(self._mailbox(key).published().watch())
+    wait_published = _method(wait_published_async)
 
     def watch_published_async(self, key: Key) -> AsyncGenerator[Json, None]:
-        """The asyncio version of `watch_published`."""
+        """Yields all published values, now and when they change. It never ends."""
         return self._mailbox(key).published().watch()
 
-    def token(self, key: Key, **options: Unpack[TokenOptions]) -> str:
+    watch_published = _iterator(watch_published_async)
+
+    async def token_async(self, key: Key, **options: Unpack[TokenOptions]) -> str:
         """Creates a short-lived token that gives a browser access to only this key.
 
         The turns that it starts have this object's options, which its holder can read.
         """
-        return block_on(self._mailbox(key).token(self._fields, options))
-
-    async def token_async(self, key: Key, **options: Unpack[TokenOptions]) -> str:
-        """The asyncio version of `token`."""
         return await self._mailbox(key).token(self._fields, options)
+
+    token = _method(token_async)
+
+    @property
+    def _async(self) -> Self:
+        return self._bound()
 
     def _bound(self) -> Self:
         bound, operations = copy.copy(self), self._operations()._bound()

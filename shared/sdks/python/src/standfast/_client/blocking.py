@@ -8,6 +8,10 @@ from .wrappers import _iterator, _method
 class BlockingOperations(BlockingRoutes):
     _operations: Operations
 
+    @property
+    def _async(self) -> Operations:
+        return self._operations
+
     close = _method(Operations.close)
     submit = _method(Operations.submit)
     events = _iterator(Operations.events)

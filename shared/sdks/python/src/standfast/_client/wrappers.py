@@ -16,14 +16,17 @@ T = TypeVar("T")
 class Blocking:
     """Runs each operation on the background event loop."""
 
-    _operations: Any
+    @property
+    def _async(self) -> Any:
+        """The `self` of the async methods."""
+        return self
 
 
 def _method(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Blocking, P], T]:
     def method(self: Blocking, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return block_on(operation(self._operations, *args, **kwargs))
+        return block_on(operation(self._async, *args, **kwargs))
 
     return _document(method, operation)
 
@@ -32,7 +35,7 @@ def _iterator(
     operation: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Blocking, P], Iterator[T]]:
     def method(self: Blocking, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        return iterate(operation(self._operations, *args, **kwargs))
+        return iterate(operation(self._async, *args, **kwargs))
 
     return _document(method, operation)
 
@@ -49,6 +52,7 @@ def iterate(items: AsyncIterator[T]) -> Iterator[T]:
 
 def _document(method: Callable[P, T], operation: Callable[..., Any]) -> Callable[P, T]:
     functools.update_wrapper(method, inspect.unwrap(operation))
+    method.__name__ = method.__name__.removesuffix("_async")
     # Tools such as `mock.create_autospec` would follow `__wrapped__` and see a coroutine function.
     vars(method)["__signature__"] = inspect.signature(vars(method).pop("__wrapped__"))
     return method
