@@ -137,7 +137,7 @@ pub struct FunctionCall {
     /// By JSON Pointer, the number of leading items or bytes to take from `base`; null for all.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared: BTreeMap<String, Option<usize>>,
-    /// If `base` is a `state` call: the parts of the conversation's state that the arguments omit.
+    /// The parts of `base` that the arguments omit. A `state` call stands for the stored state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<Value>,
     /// Declares that an inline call runs from stored data, so that it can be approved.

@@ -179,14 +179,12 @@ async fn mark_undone(
     base: &TaskRecords,
     effects: &mut [RecordedEffect],
 ) -> Result<(), RequestError> {
-    if base.header.undos == 0 || effects.is_empty() {
+    if base.header.undos == 0 {
         return Ok(());
     }
-    let times = engine.query(&base.task, View::undo_times).await?;
-    for it in effects.iter_mut().filter(|it| it.effect.is_confirmed()) {
-        let key = (it.source.step.clone(), it.name.clone(), it.effect.generation);
-        it.undone_at = times.get(&key).copied();
-    }
+    let named = Vec::from_iter(effects.iter().map(|it| (&it.source.step, &*it.name, &it.effect)));
+    let times = engine.query(&base.task, |view| view.undo_times(&named)).await?;
+    effects.iter_mut().zip(times).for_each(|(effect, at)| effect.undone_at = at);
     Ok(())
 }
 

@@ -3224,7 +3224,7 @@ export interface components {
         FunctionCall: {
             /** @description An earlier call whose arguments this one extends. */
             base?: string | null;
-            /** @description If `base` is a `state` call: the parts of the conversation's state that the arguments omit. */
+            /** @description The parts of `base` that the arguments omit. A `state` call stands for the stored state. */
             copies?: unknown[];
             covers?: components["schemas"]["CallCoverage"] | null;
             /** @description A digest of the target and arguments. */

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::event::Change;
+use crate::state::record::StepStatus;
 use crate::state::view::View;
 
 /// The effects that a cancellation has undone.
@@ -20,9 +21,14 @@ impl UndoneWork {
     pub fn read(task: &View) -> Result<Self, DecideError> {
         let has_children = task.header()?.children_undone_after.is_some();
         let stopped_at = task.gate()?.stop.map(|stop| stop.at);
-        let mut effects = task.undo_times()?;
-        effects.retain(|_, undone_at| stopped_at.is_some_and(|at| *undone_at >= at));
-        Ok(Self { effects: effects.into_keys().collect(), has_children })
+        let mut effects = BTreeSet::new();
+        for (it, undo) in task.undo_runs(task.task())? {
+            if matches!(undo, StepStatus::Succeeded { at } if stopped_at.is_some_and(|stop| *at >= stop))
+            {
+                effects.insert((it.step.clone(), it.name.clone(), it.generation));
+            }
+        }
+        Ok(Self { effects, has_children })
     }
 
     pub fn is_empty(&self) -> bool {

@@ -130,7 +130,6 @@ fn lost_effect(
 fn stored_effect(view: &View, holder: &OnceHolder) -> Result<Option<Sent>, DecideError> {
     let OnceTicket { task, step, round, attempt, .. } = &holder.ticket;
     let (effects, mut sent, mut is_undoing) = (view.effects(step)?, Vec::new(), false);
-    let undos = view.undo_runs(task)?;
     for (name, effect) in &effects {
         for number in holder.generations.get(name).copied().unwrap_or(1)..=effect.generation {
             let current = (number == effect.generation).then_some(effect);
@@ -140,10 +139,7 @@ fn stored_effect(view: &View, holder: &OnceHolder) -> Result<Option<Sent>, Decid
             {
                 continue;
             }
-            let undo = undos
-                .iter()
-                .find(|(it, _)| (&it.step, &it.name, it.generation) == (step, name, number));
-            match undo.map(|(_, status)| status) {
+            match view.undo_status(step, name, number)? {
                 Some(StepStatus::Succeeded { .. }) => continue,
                 Some(status) => is_undoing |= status.settled_at().is_none(),
                 None => {}

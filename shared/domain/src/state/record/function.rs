@@ -247,7 +247,7 @@ pub struct Delta {
     pub base: StepId,
     /// By JSON Pointer, the number of leading items or bytes to take from it; `None` for all.
     pub shared: BTreeMap<String, Option<usize>>,
-    /// The parts to take from a conversation's state, if the earlier call has returned that.
+    /// More parts to take from it, or from a conversation's state if it has returned that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<crate::patch::SharedPart>,
     /// The rest of the arguments.

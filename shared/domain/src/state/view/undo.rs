@@ -1,13 +1,11 @@
 //! Reads the stack of confirmed effects that can be undone.
 
-use std::collections::BTreeMap;
-
 use super::View;
 use super::superseded::key_in;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::state::record::{
-    Confirmation, Definition, EffectClass, Key, Record, StepStatus, StopMode,
+    Confirmation, Definition, Effect, EffectClass, EffectStatus, Key, Record, StepStatus, StopMode,
 };
 use crate::time::{Span, Time};
 
@@ -59,13 +57,49 @@ impl View {
         Ok(runs.into_iter().filter_map(status).collect())
     }
 
-    /// Returns when the task's effects were undone, by step, name and generation.
-    pub fn undo_times(&self) -> Result<BTreeMap<(StepId, String, u32), Time>, DecideError> {
-        let undone = self.undo_runs(self.task())?.into_iter().filter_map(|(it, status)| {
-            let StepStatus::Succeeded { at } = status else { return None };
-            Some(((it.step.clone(), it.name.clone(), it.generation), *at))
-        });
-        Ok(undone.collect())
+    /// Returns when each of some effects was undone, if it was. Each comes with its step and name.
+    pub fn undo_times(
+        &self,
+        effects: &[(&StepId, &str, &Effect)],
+    ) -> Result<Vec<Option<Time>>, DecideError> {
+        let key = |(step, _, effect): &(&StepId, &str, &Effect)| match effect.status {
+            EffectStatus::Confirmed { confirmation: Some(number), .. } => {
+                Some(Key::Step(step.undo_run(number)))
+            }
+            EffectStatus::Confirmed { .. } => Some(Key::Definition((*step).clone())),
+            _ => None,
+        };
+        self.require(effects.iter().filter_map(key))?;
+        let mut times = Vec::new();
+        for named @ (step, name, effect) in effects {
+            let status = match key(named).map(|key| self.get(&key)).transpose()?.flatten() {
+                Some(Record::Step(run)) => Some(&run.status),
+                // An earlier generation does not store its number.
+                Some(Record::Definition(it)) if it.plan.undo.is_some() || it.revised > 0 => {
+                    self.undo_status(step, name, effect.generation)?
+                }
+                _ => None,
+            };
+            times.push(
+                status
+                    .filter(|it| matches!(it, StepStatus::Succeeded { .. }))
+                    .and_then(StepStatus::settled_at),
+            );
+        }
+        Ok(times)
+    }
+
+    /// Returns the status of the step that undoes a generation of an effect, if there is one.
+    pub(crate) fn undo_status(
+        &self,
+        step: &StepId,
+        name: &str,
+        generation: u32,
+    ) -> Result<Option<&StepStatus>, DecideError> {
+        let mut runs = self.undo_runs(self.task())?.into_iter();
+        let run =
+            runs.find(|(it, _)| (&it.step, &*it.name, it.generation) == (step, name, generation));
+        Ok(run.map(|(_, status)| status))
     }
 
     /// Finds the latest confirmation that has no undo step yet.
