@@ -179,6 +179,21 @@ impl Oracle<'_> {
                     && task.between(call.began, answer.moment).len() == 0
                     && task.all("children_left").all(|left| left.moment > answer.moment)
             });
+            // A rewound step waits for its adopted tasks only once it is reached again.
+            let is_adopted = |task: &Task| {
+                let Some(parent) = task.parent.map(|it| &self.journal.tasks[it]) else {
+                    return false;
+                };
+                let adopts =
+                    |it: &&Event| items(&it.data["adopted"]).any(|step| *step == task.parent_step);
+                let rewinds = parent.all("task_rewound").filter(|it| it.moment < answer.moment);
+                rewinds.filter(adopts).last().is_some_and(|rewind| {
+                    let mut holds =
+                        parent.all("step_held").filter(|it| it.step == task.parent_step);
+                    !holds.any(|it| (rewind.moment..call.began).contains(&it.moment))
+                })
+            };
+            let is_awaited = is_awaited && !self.journal.ancestry(task.index).any(is_adopted);
             // The cancellation of an ancestor may have yet to reach the task.
             let mut stops =
                 self.journal.ancestry(task.index).skip(1).flat_map(|it| it.all("stop_requested"));

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::Function;
 use super::failed_calls::idempotent;
+use super::turns::failure;
 
 impl Function {
     async fn fork(&self, request: Value) -> Self {
@@ -209,8 +210,7 @@ async fn a_fork_holds_a_changed_payment_whose_receipt_only_a_kept_task_has_taken
     let intent = json!({ "class": "irreversible", "request": { "usd": 5 } });
     kept.task.report(&claim, "effects/pay", intent).await;
     kept.task.report(&claim, "effects/pay/receipt", json!({ "receipt": 5 })).await;
-    let failed = json!({ "status": "failed", "class": "permanent", "message": "no receipt mail" });
-    kept.task.complete(&claim, failed).await;
+    kept.task.complete(&claim, failure()).await;
 
     parent.task.rewind(json!({ "to": "start", "all_tasks": "keep" })).await;
     let mut parent = Function::claim(&parent.task).await;
@@ -218,4 +218,25 @@ async fn a_fork_holds_a_changed_payment_whose_receipt_only_a_kept_task_has_taken
     assert_eq!(kept.pay("second", 5).await["do"], "kept");
     let mut fork = parent.fork(json!({})).await;
     fork.assert_payment_is_held(9).await;
+}
+
+#[tokio::test]
+async fn a_task_that_was_left_behind_takes_the_receipt_of_a_later_adopted_call() {
+    let mut parent = Function::begin().await;
+    let mut first = parent.child("first", json!({}), "all").await;
+    first.task.complete(&first.claim, failure()).await;
+    let mut second = parent.child("second", json!({}), "all").await;
+    assert_eq!(second.pay("pay", 5).await["do"], "send");
+    second.finish().await;
+    second.task.idle().await;
+
+    parent.task.rewind(json!({ "to": "start", "all_tasks": "adopt" })).await;
+    parent = Function::claim(&parent.task).await;
+    parent.mark("start").await;
+    first = parent.child("first", json!({}), "all").await;
+    let mut detached = first.child("detached", json!({}), "none").await;
+    first.task.complete(&first.claim, failure()).await;
+    first.task.idle().await;
+    parent.start_task("second", json!({}), "all", json!({}), json!({})).await;
+    detached.assert_payment_is_reused(5).await;
 }

@@ -292,23 +292,30 @@ impl<'v> LiveRun<'v> {
         }
         let is_left_behind = is_any_cut(view, &self.path.links[..=own])?
             || (theirs == 0 && has_lost(&holder.overtakes, self.path.links[own]));
-        // An answer to a hold makes a step ready again, so only the journal orders two calls.
-        if is_left_behind && own == 0 && self.precedes(other.links[theirs])? {
+        // Only the journal orders two calls: an answer to a hold makes a step ready again, and an
+        // adopted task has run before the calls that now precede it.
+        if is_left_behind && self.precedes(self.path.links[own], other.links[theirs])? {
             return Ok(false);
         }
         // Work that preceded a branch is part of its run, whatever happens to the branch later.
         Ok(!is_left_behind || Some(holder.at) < self.branch_start(own)?)
     }
 
-    /// Returns true if the code made this call before another one of its task.
-    fn precedes(&self, other: Link<'_>) -> Result<bool, DecideError> {
-        let Some(other) = other.step() else { return Ok(false) };
-        let (task, view) = (self.view.task(), self.view);
-        let own = view.definition_of(task, self.step)?.and_then(|it| it.call.as_ref());
-        let other = view.definition_of(task, other)?.and_then(|it| it.call.as_ref());
-        Ok(own.zip(other).is_some_and(|(own, other)| {
-            own.seen < other.seen || other.overtakes.contains(self.step)
-        }))
+    /// Returns true if two links are calls of one task, whose code has made them in this order.
+    fn precedes(&self, first: Link<'_>, second: Link<'_>) -> Result<bool, DecideError> {
+        let (Node::Task(task), Some(first), Some(second)) =
+            (first.node(), first.step(), second.step())
+        else {
+            return Ok(false);
+        };
+        let call = |step| {
+            Ok::<_, DecideError>(
+                self.view.definition_of(task, step)?.and_then(|it| it.call.as_ref()),
+            )
+        };
+        Ok(call(first)?
+            .zip(call(second)?)
+            .is_some_and(|(own, other)| own.seen < other.seen || other.overtakes.contains(first)))
     }
 
     /// Returns when the part of this path below a link began.
