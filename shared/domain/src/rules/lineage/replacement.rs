@@ -13,7 +13,7 @@ use crate::plan::Plan;
 use crate::rules::effects::ledger::untaken_entries;
 use crate::rules::effects::superseded::has_tasks_in_source;
 use crate::state::hold::REWIND_ADVICE;
-use crate::state::ledger::{Entry, EntryStatus, LedgerId, RewoundEntry};
+use crate::state::ledger::{Entry, EntryStatus, Job, LedgerId, RewoundEntry};
 use crate::state::record::TaskState;
 use crate::state::record::{
     CHILDREN_CHUNK, CarriedState, ChildPosition, Header, JoinStatus, Key, ParentLink, Phase,
@@ -71,13 +71,14 @@ pub fn sources_of_calls(view: &View, steps: &[StepId]) -> Result<Vec<TaskId>, De
     Ok(sources)
 }
 
-/// Describes the effects of a replaced task for the task that replaces it.
+/// Describes the effects of a replaced task for the task that replaces it in a copy of the job.
 pub fn rewound_effects(
     task: &View,
     replaced: &ReplacedTasks,
+    copy: &Job,
 ) -> Result<Vec<RewoundEntry>, DecideError> {
     let ParentStep { task: parent, step, .. } = &replaced.parent;
-    let mut entries = task.rewound_entries(task.step_ids()?.into_iter())?;
+    let mut entries = task.rewound_entries(task.step_ids()?.into_iter(), Some(copy))?;
     // The list of a conversation, or of a chain that is being rewound, stays in force.
     if task.rewound_scope()? == task.task() {
         entries.extend(untaken_entries(task, [task.task()])?.into_iter().map(|(it, _)| it));

@@ -305,10 +305,12 @@ impl View {
         Ok(state.effects > 0 || (is_ready && self.definition(step)?.is_claim_intent()))
     }
 
-    /// Describes the effects of some steps for a run that replaces them.
+    /// Describes the effects of some steps for a run that replaces them, in another copy of the job
+    /// if one is given. An effect that a later step of that copy has taken belongs to that step.
     pub(crate) fn rewound_entries<'s>(
         &self,
         steps: impl Iterator<Item = &'s StepId> + Clone,
+        copy: Option<&Job>,
     ) -> Result<Vec<RewoundEntry>, DecideError> {
         self.require_steps(steps.clone())?;
         let steps = steps.filter(|step| self.may_have_sent(step).is_ok_and(|it| it));
@@ -331,7 +333,7 @@ impl View {
             let definition = self.definition(step)?;
             if let Some(entry) = self.entry(&job, &id)?.filter(|entry| entry.stands())
                 && let Some(holder) = entry.holder(self.task(), step)
-                && !entry.is_used_after(holder.number, job.fork.as_ref())
+                && !entry.is_used_after(holder.number, copy.unwrap_or(&job).fork.as_ref())
                 && definition.step_group() == StepGroup::Main
             {
                 rewound.push(RewoundEntry {

@@ -103,7 +103,7 @@ impl View {
                 });
             }
         }
-        work.rewound = self.rewound_entries(steps.iter())?;
+        work.rewound = self.rewound_entries(steps.iter(), None)?;
         Ok(work)
     }
 }

@@ -150,10 +150,13 @@ impl Engine {
         members: &Members,
         part: &mut Collection,
     ) -> Result<(), EngineError> {
+        let job = self.query(task, View::job).await?;
         for (member, header) in &members.tasks {
             // The claim of an idempotent step is not among the effects that the header counts.
             if header.effects > 0 || header.has_superseded || !header.state.is_final() {
-                for entry in self.query(member, |view| rewound_effects(view, replaced)).await? {
+                for entry in
+                    self.query(member, |view| rewound_effects(view, replaced, &job)).await?
+                {
                     part.rewound.push(entry);
                     self.flush(task, part, COLLECTED_MAX).await?;
                 }
