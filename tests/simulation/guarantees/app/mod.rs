@@ -69,8 +69,9 @@ pub struct App {
     /// The attempts that received the receipt of an earlier payment, and that payment.
     pub reuses: Vec<(usize, usize)>,
     pub deliveries: Vec<Delivery>,
-    /// The cost that each task showed at the end, in micro-dollars.
-    pub costs: Vec<(usize, u64)>,
+    /// The cost that each task showed, in micro-dollars, and the moment at which it was requested.
+    /// A delayed rewind can still reopen the task.
+    pub costs: Vec<(usize, u64, u64)>,
 }
 
 /// A claim that the worker has received.
@@ -152,8 +153,10 @@ pub async fn run(client: &Client, entry: Entry, seed: u64) {
     wait_until(client, has_ended).await;
     for task in verify_job(client, job).await {
         let url = client.url(task, "");
+        let moment = client.world.trace.record("oracle", format_args!("reads the cost of {url}"));
         let (_, view) = client.request(super::plans::ADMIN, &url, "", &Value::Null).await;
-        client.journal().app.costs.extend(view["cost_usd_micros"].as_u64().map(|it| (task, it)));
+        let cost = view["cost_usd_micros"].as_u64();
+        client.journal().app.costs.extend(cost.map(|cost| (task, cost, moment)));
     }
 }
 

@@ -144,6 +144,7 @@ impl Oracle<'_> {
                 if sender.claimed < run.claimed
                     && earlier.acted.is_some()
                     && !earlier.request.unaware
+                    && !self.stands_for_other_order(earlier, payment.moment)
                     && keys.insert(&earlier.request.key)
                 {
                     let moments = self.decisions(sender, terms).into_iter().map(|it| it.1.moment);
@@ -186,8 +187,8 @@ impl Oracle<'_> {
                 };
                 let adopts =
                     |it: &&Event| items(&it.data["adopted"]).any(|step| *step == task.parent_step);
-                let rewinds = parent.all("task_rewound").filter(|it| it.moment < answer.moment);
-                rewinds.filter(adopts).last().is_some_and(|rewind| {
+                let mut rewinds = parent.all("task_rewound").filter(|it| it.moment < answer.moment);
+                rewinds.rfind(adopts).is_some_and(|rewind| {
                     let mut holds =
                         parent.all("step_held").filter(|it| it.step == task.parent_step);
                     !holds.any(|it| (rewind.moment..call.began).contains(&it.moment))

@@ -113,12 +113,21 @@ impl Oracle<'_> {
                 && (*shown_key(held, answer) == earlier.request.key
                     || (block(&answer.step) == own.1 && task.path.starts_with(&held.path)))
         });
-        let is_taken = since("repeat_decided").any(|(taker, it)| {
-            it.data["earlier"]["key"] == earlier.request.key && order(taker, &it.step) != own
-        });
+        let is_taken = self.stands_for_other_order(earlier, payment.moment);
         let detail = format_args!("{} replaces {}", payment.request.key, earlier.request.key);
         let holds = is_decided || is_taken;
         self.require(Check::ChangedPaymentWasDecided, holds, task, payment.moment, detail);
+    }
+
+    /// Returns true if another order has taken a payment's receipt before a moment.
+    pub(super) fn stands_for_other_order(&self, payment: &ReceivedRequest, moment: u64) -> bool {
+        let sender = self.journal.sender(payment);
+        let task = self.task(sender);
+        self.family_events(task, "repeat_decided", moment).any(|(taker, it)| {
+            it.moment > payment.moment
+                && it.data["earlier"]["key"] == payment.request.key
+                && order(taker, &it.step) != order(task, &sender.step)
+        })
     }
 
     /// Returns true if a purge has deleted every task that has sent a payment or taken its receipt.

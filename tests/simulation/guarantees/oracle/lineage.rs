@@ -35,9 +35,11 @@ impl Oracle<'_> {
         for attempt in app.attempts.iter().filter(|it| it.claim["handler"] == "think") {
             self.check_defined_limit(attempt);
         }
-        for (task, cost) in &app.costs {
+        for (task, cost, moment) in &app.costs {
             let task = &self.journal.tasks[*task];
-            let paid = self.chain_thoughts(task, u64::MAX);
+            let own = self.thoughts().filter(|it| it.task == task.index);
+            let later = own.filter(|it| it.succeeded > Some(*moment)).count() as u64;
+            let paid = self.chain_thoughts(task, u64::MAX) - later;
             if paid > 0 {
                 self.require(
                     Check::DeclaredCostIsCharged,
