@@ -224,7 +224,7 @@ async fn a_fork_holds_a_changed_payment_whose_receipt_only_a_kept_task_has_taken
 async fn a_task_that_was_left_behind_takes_the_receipt_of_a_later_adopted_call() {
     let mut parent = Function::begin().await;
     let mut first = parent.child("first", json!({}), "all").await;
-    first.task.complete(&first.claim, failure()).await;
+    first.fail().await;
     let mut second = parent.child("second", json!({}), "all").await;
     assert_eq!(second.pay("pay", 5).await["do"], "send");
     second.finish().await;
@@ -235,8 +235,7 @@ async fn a_task_that_was_left_behind_takes_the_receipt_of_a_later_adopted_call()
     parent.mark("start").await;
     first = parent.child("first", json!({}), "all").await;
     let mut detached = first.child("detached", json!({}), "none").await;
-    first.task.complete(&first.claim, failure()).await;
-    first.task.idle().await;
+    first.fail().await;
     parent.start_task("second", json!({}), "all", json!({}), json!({})).await;
     detached.assert_payment_is_reused(5).await;
 }

@@ -23,8 +23,8 @@ impl UndoneWork {
         let stopped_at = task.gate()?.stop.map(|stop| stop.at);
         let mut effects = BTreeSet::new();
         for (it, undo) in task.undo_runs(task.task())? {
-            if matches!(undo, StepStatus::Succeeded { at } if stopped_at.is_some_and(|stop| *at >= stop))
-            {
+            let is_done = matches!(undo, StepStatus::Succeeded { .. });
+            if is_done && stopped_at.is_some_and(|at| undo.settled_at() >= Some(at)) {
                 effects.insert((it.step.clone(), it.name.clone(), it.generation));
             }
         }
