@@ -245,6 +245,7 @@ fn regression_seeds_pass() {
         ("a fork takes a receipt that a kept generation had kept", guarantees::run_seed(122)),
         ("a correction leaves a task with a lost payment running", guarantees::run_seed(661)),
         ("a fork does not list a payment that its source is taking", guarantees::run_seed(1361)),
+        ("a `once` key takes the effect of a call with its step's ID", guarantees::run_seed(1550)),
         ("a lost payment stands for two others", guarantees::run_seed(1291)),
         ("a lost payment is ruled out by a later attempt", guarantees::once::run_seed(10)),
         ("a restore revives a cancelled task", guarantees::lost_writes::run_seed(386)),

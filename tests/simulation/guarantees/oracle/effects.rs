@@ -144,12 +144,18 @@ impl Oracle<'_> {
     fn was_ruled_out(&self, payment: &ReceivedRequest) -> bool {
         let (sender, until) = (self.journal.sender(payment), payment.acted.unwrap_or(u64::MAX));
         let task = self.task(sender);
-        payment.request.unaware
-            && task.between(sender.claimed, until).any(|it| {
-                it.kind == "effect_not_landed"
-                    && it.step == sender.step
-                    && ["answered", "checked"].contains(&text(&it.data["how"]))
-            })
+        let is_ruled_out = task.between(sender.claimed, until).any(|it| {
+            it.kind == "effect_not_landed"
+                && it.step == sender.step
+                && ["answered", "checked"].contains(&text(&it.data["how"]))
+        });
+        // The answer may have been delayed until after the request.
+        let was_answered = task.all("hold_answered").any(|it| {
+            it.step == sender.step
+                && it.data["answer"] == "not_happened"
+                && self.call(it).is_some_and(|call| (sender.claimed..until).contains(&call.began))
+        });
+        payment.request.unaware && (is_ruled_out || was_answered)
     }
 
     /// A hold shows a payment without a usable receipt, or another request that a rerun replaces.

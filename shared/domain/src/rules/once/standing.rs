@@ -128,14 +128,14 @@ fn lost_effect(
 }
 
 fn stored_effect(view: &View, holder: &OnceHolder) -> Result<Option<Sent>, DecideError> {
-    let OnceTicket { task, step, round, attempt, .. } = &holder.ticket;
+    let OnceTicket { task, step, round, .. } = &holder.ticket;
     let (effects, mut sent, mut is_undoing) = (view.effects(step)?, Vec::new(), false);
     for (name, effect) in &effects {
         for number in holder.generations.get(name).copied().unwrap_or(1)..=effect.generation {
             let current = (number == effect.generation).then_some(effect);
-            // A later attempt has started under another key.
-            if current
-                .is_some_and(|it| it.attempt > *attempt || !(it.is_open() || it.is_confirmed()))
+            if let Some(it) = current
+                && (!(it.is_open() || it.is_confirmed())
+                    || is_later(view, &holder.ticket, name, it)?)
             {
                 continue;
             }
@@ -176,6 +176,23 @@ fn stored_effect(view: &View, holder: &OnceHolder) -> Result<Option<Sent>, Decid
     };
     let is_current = !current.is_empty();
     Ok(Some(Sent { mark: mark(holder, key, at), outcome, is_current, request }))
+}
+
+/// Returns true if a later run of the holder's step has recorded an effect, under another key.
+fn is_later(
+    view: &View,
+    ticket: &OnceTicket,
+    name: &str,
+    effect: &Effect,
+) -> Result<bool, DecideError> {
+    let OnceTicket { task, step, round, attempt, .. } = ticket;
+    if effect.attempt > 0 || view.step(step)?.round == *round {
+        return Ok(effect.attempt > *attempt);
+    }
+    // It was taken from another step without an attempt, so only the ledger has its round.
+    let entry = view.entry_of_key(&effect.key(task, step, name))?;
+    let own = entry.into_iter().flat_map(|it| &it.holders).filter(|it| it.is(task, step));
+    Ok(own.map(|it| it.round).min().is_some_and(|first| first > *round))
 }
 
 /// Returns the latest time at which an effect can have happened.
