@@ -202,6 +202,31 @@ pub enum ReceiptLocation {
 }
 
 impl Entry {
+    /// Returns an effect whose intent was recorded at `at`, and that no step holds yet.
+    pub(crate) fn new(
+        key: String,
+        class: EffectClass,
+        request_sha256: String,
+        worker: WorkerId,
+        at: Time,
+    ) -> Self {
+        Self {
+            key,
+            class,
+            status: EntryStatus::Open,
+            request_sha256,
+            worker,
+            at,
+            is_manual: false,
+            is_doubtful: false,
+            lost_key: None,
+            undo: None,
+            holders: Vec::new(),
+            uses: 0,
+            listed: Vec::new(),
+        }
+    }
+
     pub(crate) fn id(&self) -> LedgerId {
         LedgerId::of_key(&self.key)
     }

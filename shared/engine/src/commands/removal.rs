@@ -38,13 +38,8 @@ impl TaskRemover<'_> {
         &self,
         task: &TaskId,
     ) -> Result<Option<(Header, CommitId)>, EngineError> {
-        let scope = Scope::Task(task.clone());
-        let [Some(stored)] = self.engine.load_stored(scope, [Key::Header.field()]).await? else {
-            return Ok(None);
-        };
-        let decoded = Record::decode(&Key::Header, &stored.bytes);
-        Ok(match decoded.map_err(|error| StoreError::Corrupt(error.to_string()))? {
-            Record::Header(header) => Some((header, stored.version)),
+        Ok(match self.engine.load_record(task, &Key::Header).await? {
+            Some((Record::Header(header), version)) => Some((header, version)),
             _ => None,
         })
     }

@@ -18,7 +18,7 @@ use crate::blobs::BlobStore;
 use crate::queries::access::may_see;
 use crate::queries::children::blocked_descendants;
 use crate::queries::listing::filter::{HoldFilter, TaskFilter};
-use crate::queries::listing::holds::{inbox_page, is_for};
+use crate::queries::listing::holds::{held_page, is_for};
 use crate::queries::records::{TaskRecords, read_definition, read_record, read_task_records};
 use crate::queries::step_status::open_hold;
 use crate::queries::summary::{BlockedChildren, TaskSummary};
@@ -147,15 +147,10 @@ pub async fn read_inbox(
     limit: usize,
 ) -> Result<(Vec<(TaskRecords, Vec<InboxEntry>)>, Option<String>), RequestError> {
     let answerable = reasons.iter().copied().filter(|reason| reason.facts().ended_by.is_none());
-    let (tasks, next) = inbox_page(
-        engine,
-        caller,
-        filter,
-        &HoldFilter { reasons: answerable.collect(), older_ms: 0, as_of: None },
-        from.unwrap_or_default(),
-        limit,
-    )
-    .await?;
+    let holds = HoldFilter { reasons: answerable.collect(), older_ms: 0, as_of: None };
+    let from = from.unwrap_or_default();
+    let (tasks, next) =
+        held_page(engine, caller, filter, &holds, Some(caller), from, limit).await?;
     let mut page = Vec::new();
     for summary in tasks {
         let mut entries = inbox_entries(engine, caller, &summary).await?;

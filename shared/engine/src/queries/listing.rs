@@ -85,7 +85,8 @@ pub(crate) async fn matching_tasks(
 ) -> Result<(MatchedTasks, Option<String>), RequestError> {
     if let Some(holds) = &filter.holds {
         let position = position.unwrap_or_default();
-        let (summaries, last) = held_page(engine, caller, filter, holds, position, limit).await?;
+        let (summaries, last) =
+            held_page(engine, caller, filter, holds, None, position, limit).await?;
         return Ok((MatchedTasks::Summaries(summaries), last));
     }
     let before = match position {

@@ -46,20 +46,12 @@ impl EffectUse {
             EffectStatus::Confirmed { .. } => Some(ReceiptLocation::Record(name.to_owned())),
             _ => None,
         };
+        let (key, sent) = (effect.key(view.task(), step, name), effect.sent_sha256().to_owned());
         let entry = Entry {
-            key: effect.key(view.task(), step, name),
-            class: effect.class,
             status: if receipt.is_some() { EntryStatus::Confirmed } else { EntryStatus::Open },
-            request_sha256: effect.sent_sha256().to_owned(),
-            worker: effect.worker.clone(),
-            at: effect.intended_at,
             is_manual: effect.is_manual,
-            is_doubtful: false,
             lost_key: effect.lost_key().map(str::to_owned),
-            undo: None,
-            holders: Vec::new(),
-            uses: 0,
-            listed: Vec::new(),
+            ..Entry::new(key, effect.class, sent, effect.worker.clone(), effect.intended_at)
         };
         let is_replaced = effect.sent_sha256() != effect.request_sha256;
         let holder = Holder {
@@ -156,24 +148,11 @@ pub(super) fn claimed(view: &mut View, step: &StepId, claim: &Claim) -> Result<(
     }
     let input = view.step_input(definition, &*view.step(step)?)?;
     let request_sha256 = digest_of(&*definition.request(input));
+    let key = view.effect_key(step, MAIN_EFFECT)?;
     let used = EffectUse {
         request: definition.request_id(view.task(), MAIN_EFFECT, input, &request_sha256),
         holder: holder(view, step, MAIN_EFFECT, own.map_or(1, |it| it.generation), at)?,
-        entry: Entry {
-            key: view.effect_key(step, MAIN_EFFECT)?,
-            class: EffectClass::Idempotent,
-            status: EntryStatus::Open,
-            request_sha256,
-            worker: claim.worker.clone(),
-            at,
-            is_manual: false,
-            is_doubtful: false,
-            lost_key: None,
-            undo: None,
-            holders: Vec::new(),
-            uses: 0,
-            listed: Vec::new(),
-        },
+        entry: Entry::new(key, EffectClass::Idempotent, request_sha256, claim.worker.clone(), at),
     };
     enter(view, &view.job()?, used)
 }

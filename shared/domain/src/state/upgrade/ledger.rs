@@ -289,21 +289,9 @@ fn entry(
     is_confirmed: bool,
     at: Time,
 ) -> Entry {
-    Entry {
-        key: key.to_owned(),
-        class,
-        status: if is_confirmed { EntryStatus::Confirmed } else { EntryStatus::Open },
-        request_sha256: request_sha256.to_owned(),
-        worker: WorkerId::new("unknown").expect("a valid name"),
-        at,
-        is_manual: false,
-        is_doubtful: false,
-        lost_key: None,
-        undo: None,
-        holders: Vec::new(),
-        uses: 0,
-        listed: Vec::new(),
-    }
+    let worker = WorkerId::new("unknown").expect("a valid name");
+    let status = if is_confirmed { EntryStatus::Confirmed } else { EntryStatus::Open };
+    Entry { status, ..Entry::new(key.to_owned(), class, request_sha256.to_owned(), worker, at) }
 }
 
 /// Returns the listed effects that no step has taken.

@@ -59,7 +59,7 @@ impl Engine {
         let (mut open, mut index) = (Vec::new(), from);
         while index < total && open.len() < limit {
             if index > from {
-                outcomes = self.child_outcomes(task, step, index).await?;
+                outcomes = self.query(task, |view| view.child_outcomes(step, index)).await?;
             }
             let end = total.min((index / CHILDREN_CHUNK + 1) * CHILDREN_CHUNK);
             let places = (index..end).filter(|at| outcomes.get(at % CHILDREN_CHUNK).is_none());
@@ -76,20 +76,7 @@ impl Engine {
         step: &StepId,
         index: u32,
     ) -> Result<ChildPosition, EngineError> {
-        Ok(position(step, index, &self.child_outcomes(task, step, index).await?))
-    }
-
-    async fn child_outcomes(
-        &self,
-        task: &TaskId,
-        step: &StepId,
-        index: u32,
-    ) -> Result<ChildOutcomes, EngineError> {
-        let key = Key::Children(step.clone(), index / CHILDREN_CHUNK);
-        Ok(match self.read(task, std::slice::from_ref(&key)).await?.remove(&key).flatten() {
-            Some(Record::Children(outcomes)) => outcomes,
-            _ => ChildOutcomes::default(),
-        })
+        self.query(task, |view| Ok(position(step, index, &view.child_outcomes(step, index)?))).await
     }
 
     /// Returns the IDs of a step's child tasks in an index range, whether or not they exist.
@@ -165,7 +152,7 @@ impl Engine {
         let mut results = Vec::with_capacity(places.len());
         let mut index = places.start;
         while index < places.end {
-            let outcomes = self.child_outcomes(task, step, index).await?;
+            let outcomes = self.query(task, |view| view.child_outcomes(step, index)).await?;
             let end = places.end.min((index / CHILDREN_CHUNK + 1) * CHILDREN_CHUNK);
             results.extend((index..end).map(|at| {
                 let position = position(step, at, &outcomes);

@@ -38,32 +38,6 @@ struct HoldMatcher<'a> {
     sources: Vec<HoldSource>,
 }
 
-/// Returns a page of tasks with a matching hold, and the next position.
-pub(crate) async fn held_page(
-    engine: &Engine,
-    caller: &Identity,
-    filter: &TaskFilter,
-    holds: &HoldFilter,
-    position: String,
-    limit: usize,
-) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
-    let wanted = hold_matcher(engine, holds, None).await?;
-    matching_page(engine, caller, filter, wanted, position, limit).await
-}
-
-/// Like [`held_page`], for the holds that the caller can answer.
-pub(crate) async fn inbox_page(
-    engine: &Engine,
-    caller: &Identity,
-    filter: &TaskFilter,
-    holds: &HoldFilter,
-    position: String,
-    limit: usize,
-) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
-    let wanted = hold_matcher(engine, holds, Some(caller)).await?;
-    matching_page(engine, caller, filter, wanted, position, limit).await
-}
-
 /// Returns whether a hold needs an answer that the caller can provide.
 pub(crate) fn is_for(caller: &Identity, base: &TaskRecords, hold: &Hold) -> bool {
     if hold.reason.facts().ended_by.is_some() {
@@ -79,14 +53,18 @@ pub(crate) fn is_for(caller: &Identity, base: &TaskRecords, hold: &Hold) -> bool
     }
 }
 
-async fn matching_page(
+/// Returns a page of tasks with a matching hold, and the next position. With an `addressee`, only
+/// holds that it can answer match.
+pub(crate) async fn held_page(
     engine: &Engine,
     caller: &Identity,
     filter: &TaskFilter,
-    mut wanted: HoldMatcher<'_>,
+    holds: &HoldFilter,
+    addressee: Option<&Identity>,
     position: String,
     limit: usize,
 ) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
+    let mut wanted = hold_matcher(engine, holds, addressee).await?;
     if !position.is_empty() {
         parse_held_member(&position).ok_or(RequestError::BadCursor)?;
     }

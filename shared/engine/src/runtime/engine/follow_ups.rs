@@ -173,11 +173,8 @@ impl Engine {
     async fn clear_index_entries(&self, task: &TaskId) -> Result<(), EngineError> {
         // A rewind or a failover can reopen the task, which then needs its entries.
         let (scope, field) = (Scope::Task(task.clone()), Key::Header.field());
-        let [Some(stored)] = self.load_stored(scope.clone(), [field.clone()]).await? else {
-            return Ok(());
-        };
-        let header = match Record::decode(&Key::Header, &stored.bytes) {
-            Ok(Record::Header(header)) if header.state.is_final() => header,
+        let (header, version) = match self.load_record(task, &Key::Header).await? {
+            Some((Record::Header(header), version)) if header.state.is_final() => (header, version),
             _ => return Ok(()),
         };
         for names in self.step_ids(task, &header).await?.chunks(BATCH_MAX) {
@@ -190,7 +187,7 @@ impl Engine {
                 .map(IndexChange::remove)
                 .collect();
             for part in stale.chunks(BATCH_MAX) {
-                let commit = self.new_commit(scope.clone()).guard(&field, Some(stored.version));
+                let commit = self.new_commit(scope.clone()).guard(&field, Some(version));
                 if !self.commit_raw(commit.change_indexes(part.to_vec())).await? {
                     return Ok(()); // the sweep tries again
                 }

@@ -177,6 +177,18 @@ impl Engine {
         Ok(std::array::from_fn(|_| records.next().flatten()))
     }
 
+    /// Reads one record of a task, and the version that a commit has to guard.
+    #[boxed]
+    pub(crate) async fn load_record(
+        &self,
+        task: &TaskId,
+        key: &Key,
+    ) -> Result<Option<(Record, CommitId)>, EngineError> {
+        let [stored] = self.load_stored(Scope::Task(task.clone()), [key.field()]).await?;
+        let record = stored.map(|it| Record::decode(key, &it.bytes).map(|own| (own, it.version)));
+        Ok(record.transpose().map_err(|error| StoreError::Corrupt(error.to_string()))?)
+    }
+
     /// Reads a record that belongs to no task, and its version.
     pub(crate) async fn load_shared<T: serde::de::DeserializeOwned>(
         &self,
