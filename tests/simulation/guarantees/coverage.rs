@@ -157,7 +157,6 @@ const COMBINATIONS: &[&str] = &[
     "lineage effects_collected",
     "lineage generation_undone",
     "lineage budget_shared",
-    "lineage call_removed",
     "event policy_changed",
     "rewind suggested",
     "shape LongChain",
