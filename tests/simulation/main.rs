@@ -248,6 +248,7 @@ fn regression_seeds_pass() {
         ("a `once` key takes the effect of a call with its step's ID", guarantees::run_seed(1550)),
         ("a lost payment stands for two others", guarantees::run_seed(1291)),
         ("a lost payment is ruled out by a later attempt", guarantees::once::run_seed(10)),
+        ("a failover during a purge frees a `once` key", guarantees::once::run_seed(13)),
         ("a restore revives a cancelled task", guarantees::lost_writes::run_seed(386)),
         ("a restore repeats a payment", guarantees::lost_writes::run_seed(470)),
     ];

@@ -132,7 +132,8 @@ impl Engine {
             for key in &keys {
                 retry_on_conflict(|| self.detach_once_key(task, key)).await?;
             }
-            self.order_partitions(timeline).await?;
+            // Even on one server, a failover could lose these writes and precede the deletion.
+            self.confirm(timeline).await?;
         }
         Ok(keys)
     }
