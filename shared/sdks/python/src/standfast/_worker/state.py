@@ -23,7 +23,7 @@ current: ContextVar[object] = ContextVar("standfast.current", default=None)
 
 
 class setting(Generic[T]):
-    """Gives a context variable a value inside a `with` block."""
+    """Sets a context variable for the duration of a `with` block."""
 
     def __init__(self, variable: ContextVar[T], value: T) -> None:
         self._variable, self._value = variable, value
