@@ -11,6 +11,10 @@ interface Box<T> {
 export class TransientMap<Key extends string | number, Value extends object> {
   private readonly boxes = new Map<Key, Box<Value>>();
 
+  get size(): number {
+    return this.boxes.size;
+  }
+
   has(key: Key): boolean {
     return this.boxes.has(key);
   }

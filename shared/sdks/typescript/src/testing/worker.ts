@@ -26,6 +26,8 @@ import type { World } from "./world.js";
 const CONCURRENCY = 8;
 /** The waits that the engine handles without a worker. */
 const WAITS = ["timer", "task", "approval", "input", "signal"];
+/** The requests that a closed worker answers itself, so that its attempts end. */
+const LIFECYCLE: AttemptRequest["type"][] = ["heartbeat", "complete", "hand_back", "sync"];
 const ENDED: SyncResponse = { status: "ended", run: 0, length: 0 };
 
 interface Report {
@@ -115,6 +117,7 @@ export class TestWorker extends Pool {
   }
 
   override request(attempt: RunningAttempt, { type, body }: AttemptRequest) {
+    if (!LIFECYCLE.includes(type)) return undefined;
     if (this.state !== "working") return Promise.resolve(ENDED);
     if (type === "sync") return this.world.timeline.during(this.sync(attempt, body as SyncRequest));
     if (type === "complete") this.record(attempt as RecordedAttempt, body as Report);

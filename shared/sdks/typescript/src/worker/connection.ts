@@ -1,24 +1,15 @@
-// One WebSocket connection of a worker: framing, requests and liveness.
+// One WebSocket connection of a worker: claims, credit and liveness.
 
 import type { WebSocket } from "ws";
-import { decode, encode } from "../codec.js";
-import { ApiError, Unreachable } from "../errors.js";
-import { TransientMap } from "../transient.js";
 import type { Endpoint } from "../transport/address.js";
+import { Channel } from "../transport/channel.js";
 import type { Schemas } from "../types.js";
 import type { AttemptRequest } from "./running-attempt.js";
 
-/** Further messages go into a new frame. */
-const FRAME_CHARS_MAX = 1 << 20;
-/** The largest frame that the API sends. */
-const FRAME_BYTES_MAX = 32 << 20;
 /** A larger request uses HTTP, so that it does not delay heartbeats. */
 const REQUEST_BYTES_MAX = 4 << 20;
-const HANDSHAKE_MS = 5000;
 /** Three missed pings mean that the connection is dead. */
 const SILENCE_MS = 15_000;
-/** Timeouts count ticks rather than time, so that a blocked event loop does not trigger them. */
-const TICK_MS = 1000;
 
 export interface AttemptId {
   task: string;
@@ -29,9 +20,7 @@ export interface AttemptId {
 type ServerMessage =
   | { type: "welcome" | "ping" | "drained" }
   | { type: "claim"; claim: Schemas["Claim"]; clock_ms: number }
-  | { type: "response"; id: number; status: number; body: object }
-  | ({ type: "cancel" } & AttemptId)
-  | { type: "error"; status: number; body: Schemas["Problem"] };
+  | ({ type: "cancel" } & AttemptId);
 
 export interface ConnectionListener {
   hello(): { body: Schemas["Announce"]; attempts: AttemptId[] };
@@ -41,44 +30,18 @@ export interface ConnectionListener {
   onDrained(): void;
 }
 
-interface Pending {
-  remainingMs: number;
-  resolve(body: unknown): void;
-  reject(error: Error): void;
-}
-
-export class Connection {
-  /** Resolves with the reason. The listener is not called after that. */
-  readonly closed: Promise<Error>;
+export class Connection extends Channel<ServerMessage> {
   wasWelcomed = false;
   isDrained = false;
   /** The number of claims that the API may still push. */
   credit = 0;
 
-  private readonly socket: WebSocket;
-  private readonly ticker = setInterval(() => this.tick(), TICK_MS);
-  private readonly pending = new TransientMap<number, Pending>();
-  private onClosed: (reason: Error) => void = () => {};
-  private isClosed = false;
-  private nextId = 0;
-  private frame = "";
-  private silentMs = 0;
-
   constructor(
     Socket: typeof WebSocket,
-    { origin, prefix, headers }: Endpoint,
+    endpoint: Endpoint,
     private readonly listener: ConnectionListener,
   ) {
-    this.closed = new Promise((resolve) => {
-      this.onClosed = resolve;
-    });
-    const url = `${origin.origin.replace("http", "ws")}${prefix}/v1/workers/connect`;
-    const limits = { handshakeTimeout: HANDSHAKE_MS, maxPayload: FRAME_BYTES_MAX };
-    this.socket = new Socket(url, { headers, perMessageDeflate: false, ...limits })
-      .on("open", () => this.send({ type: "hello", ...listener.hello(), clock_ms: clock() }))
-      .on("message", (data) => this.receive(data.toString()))
-      .on("error", (error) => this.close(error))
-      .on("close", () => this.close());
+    super(Socket, endpoint, { path: "/v1/workers/connect", requestBytesMax: REQUEST_BYTES_MAX });
   }
 
   get isOpen(): boolean {
@@ -100,16 +63,10 @@ export class Connection {
   /** Sends a request. Returns `undefined` if HTTP must be used instead. */
   request({ task, step }: AttemptId, request: AttemptRequest): Promise<unknown> | undefined {
     if (!this.isOpen) return undefined;
-    const { type, body, release, timeoutMs } = request;
-    const id = this.nextId++;
-    const line = encode({ type, id, task, step, body, release }, type);
-    const mayBeLarge = line.length * 3 > REQUEST_BYTES_MAX;
-    if (mayBeLarge && Buffer.byteLength(line) > REQUEST_BYTES_MAX) return undefined;
-    if (release) this.credit++;
-    this.write(line);
-    return new Promise((resolve, reject) => {
-      this.pending.set(id, { remainingMs: timeoutMs, resolve, reject });
-    });
+    const { type, name, body, release } = request;
+    const response = this.exchange({ type, id: 0, task, step, name, body, release }, request);
+    if (response && release) this.credit++;
+    return response;
   }
 
   /** Asks the API to push no more claims. */
@@ -118,57 +75,16 @@ export class Connection {
     else this.close();
   }
 
-  close(reason = new Error("the connection was closed")): void {
-    if (this.isClosed) return;
-    this.isClosed = true;
-    clearInterval(this.ticker);
-    this.socket.close(1000);
-    this.socket.terminate(); // a dead peer would never complete the closing handshake
-    const lost = new Unreachable(`lost the connection to the API: ${reason.message}`);
-    for (const [, { reject }] of this.pending) reject(lost);
-    this.onClosed(reason);
+  protected onOpen(): void {
+    this.send({ type: "hello", ...this.listener.hello(), clock_ms: clock() });
   }
 
-  private send(message: object): void {
-    this.write(encode(message, "message"));
-  }
-
-  /** Messages written in one turn of the event loop share a frame. */
-  private write(line: string): void {
-    if (this.frame === "") setImmediate(() => this.flush());
-    this.frame += this.frame === "" ? line : `\n${line}`;
-    if (this.frame.length > FRAME_CHARS_MAX) this.flush();
-  }
-
-  private flush(): void {
-    if (this.frame !== "" && !this.isClosed) this.socket.send(this.frame);
-    this.frame = "";
-  }
-
-  private receive(frame: string): void {
-    this.silentMs = 0;
-    try {
-      for (const line of frame.split("\n")) {
-        if (line !== "" && !this.isClosed) this.dispatch(decode(line) as ServerMessage);
-      }
-    } catch (error) {
-      this.close(error as Error);
-    }
-  }
-
-  private dispatch(message: ServerMessage): void {
+  protected onMessage(message: ServerMessage): void {
     switch (message.type) {
       case "claim":
         this.credit--;
         this.listener.onClaim(message.claim, message.clock_ms);
         break;
-      case "response": {
-        const { id, status, body } = message;
-        if (status < 300) this.pending.get(id)?.resolve(body);
-        else this.pending.get(id)?.reject(new ApiError(status, body));
-        this.pending.delete(id);
-        break;
-      }
       case "welcome":
         this.wasWelcomed = true;
         this.listener.onWelcome();
@@ -182,21 +98,11 @@ export class Connection {
       case "drained":
         this.isDrained = true;
         this.listener.onDrained();
-        break;
-      case "error":
-        this.close(new ApiError(message.status, message.body));
     }
   }
 
-  private tick(): void {
-    this.silentMs += TICK_MS;
+  protected onTick(): void {
     if (this.silentMs > SILENCE_MS) this.close(new Error("the API stopped responding"));
-    for (const [id, request] of this.pending) {
-      request.remainingMs -= TICK_MS;
-      if (request.remainingMs >= 0) continue;
-      this.pending.delete(id);
-      request.reject(new Unreachable("a request to the API timed out"));
-    }
   }
 }
 

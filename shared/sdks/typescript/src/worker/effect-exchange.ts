@@ -12,6 +12,7 @@ import type {
   ReportAnswer,
   SendResult,
 } from "../machine/types.js";
+import { RESPONSE_MS } from "../transport/http.js";
 import type { Schemas } from "../types.js";
 import { reportAnswer } from "./answers.js";
 import type { Effect } from "./attempt.js";
@@ -39,6 +40,8 @@ export class EffectExchange {
 
   private readonly intent: object;
   private key = "";
+  /** Whether its last request has failed. */
+  private isRetrying = false;
   private value: unknown;
   private error: unknown;
   private settle: (error: unknown) => void = () => {};
@@ -106,8 +109,7 @@ export class EffectExchange {
 
   private async intend(): Promise<IntentAnswer> {
     try {
-      const path = ["effects", this.effect.name];
-      const answer = await this.attempt.post<Schemas["IntentAnswer"]>(path, this.intent);
+      const answer = await this.request<Schemas["IntentAnswer"]>("intent", this.intent);
       if (answer.do === "ended") return "ended";
       if (answer.do !== "kept") {
         this.key = answer.key;
@@ -160,7 +162,7 @@ export class EffectExchange {
     const how = { not_sent: "not_sent", refused: "refused", not_happened: "checked" } as const;
     try {
       if (fact === "confirmed") await this.confirm();
-      else await this.attempt.post(["effects", name, "not-landed"], { how: how[fact] });
+      else await this.request("not_landed", { how: how[fact] });
       return "accepted";
     } catch (error) {
       const answer = reportAnswer(error);
@@ -176,7 +178,6 @@ export class EffectExchange {
   /** Records that the effect happened, even if its receipt is unusable and fails the attempt. */
   private async confirm(): Promise<void> {
     const { name } = this.effect;
-    const path = ["effects", name, "receipt"];
     const fail = (error: unknown) => {
       const reason = (error as Error).message;
       this.error ??= new Permanent(
@@ -191,13 +192,23 @@ export class EffectExchange {
       receipt = encodableFields(this.value);
     }
     try {
-      await this.attempt.post(path, { receipt });
+      await this.request("receipt", { receipt });
     } catch (error) {
       const isContent = error instanceof ApiError && [400, 413, 422].includes(error.status);
       if (!isContent || error.passes) throw error;
       fail(error);
-      await this.attempt.post(path, { receipt: null });
+      await this.request("receipt", { receipt: null });
     }
+  }
+
+  private async request<T>(type: "intent" | "receipt" | "not_landed", fields: object): Promise<T> {
+    const { attempt, effect, isRetrying } = this;
+    const body = { ...attempt.holder, ...fields };
+    this.isRetrying = true;
+    const request = { type, name: effect.name, body, timeoutMs: RESPONSE_MS };
+    const response = await attempt.send<T>(request, isRetrying);
+    this.isRetrying = false;
+    return response;
   }
 }
 

@@ -150,11 +150,11 @@ class WorkerHost implements FunctionHost {
     else if (request.calls?.length) void this.attempt.flushLog();
     this.requestedAt = performance.now();
     if (request.suspend) this.onSuspending(true);
+    const body = { ...this.attempt.holder, ...request };
+    const message = { type: "sync", body, timeoutMs: RESPONSE_MS } as const;
     for (let retries = 0; ; retries++) {
       try {
-        // Retries use HTTP, in case this message is what broke the socket.
-        const sent = retries === 0 ? this.sendOverSocket(request) : undefined;
-        const response = (await (sent ?? this.attempt.post(["sync"], request))) as SyncResponse;
+        const response = await this.attempt.send<SyncResponse>(message, retries > 0);
         if (request.suspend && response.status === "running") this.onSuspending(false);
         return response;
       } catch (error) {
@@ -169,11 +169,5 @@ class WorkerHost implements FunctionHost {
         await pause(backoffMs(retries, error), this.attempt.signal);
       }
     }
-  }
-
-  private sendOverSocket(request: SyncRequest): Promise<unknown> | undefined {
-    const { attempt, pool } = this;
-    const body = { ...attempt.holder, ...request };
-    return pool.request(attempt, { type: "sync", body, timeoutMs: RESPONSE_MS, release: false });
   }
 }

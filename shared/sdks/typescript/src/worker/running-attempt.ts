@@ -16,8 +16,9 @@ import type {
 } from "../machine/types.js";
 import { inTrace } from "../tracing.js";
 import { ARTIFACT_MS, download } from "../transport/artifacts.js";
+import type { RequestTerms } from "../transport/channel.js";
 import { type Call, type Http, LONG_POLL_MS, RESPONSE_MS } from "../transport/http.js";
-import { pause } from "../transport/retry.js";
+import { isTransient, pause } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import type { Workspaces } from "../workspace/workspaces.js";
 import { isFenced, reportAnswer } from "./answers.js";
@@ -44,13 +45,27 @@ const STILL_RUNNING = "StillRunning: the handler has not returned";
 /** How long the end of an abandoned handler is offered to an API that is unavailable. */
 const LATE_REPORT_MS = 10 * 60_000;
 
-/** A request that can travel over the worker's socket. */
-export interface AttemptRequest {
-  type: "heartbeat" | "complete" | "hand_back" | "sync";
+/** The HTTP route of each request that can travel over the worker's socket. */
+const ROUTES = {
+  heartbeat: () => ["heartbeat"],
+  complete: () => ["complete"],
+  hand_back: () => ["hand-back"],
+  sync: () => ["sync"],
+  reserve: () => ["reserve"],
+  headroom: () => ["headroom"],
+  intent: (name: string) => ["effects", name],
+  receipt: (name: string) => ["effects", name, "receipt"],
+  not_landed: (name: string) => ["effects", name, "not-landed"],
+};
+
+export interface AttemptRequest extends RequestTerms {
+  type: keyof typeof ROUTES;
+  /** The name of the effect that it is about. */
+  name?: string;
+  /** Includes the attempt's `holder`. */
   body: object;
-  timeoutMs: number;
   /** Whether the attempt no longer needs its slot. */
-  release: boolean;
+  release?: boolean;
 }
 
 /** The worker, as its attempts see it. */
@@ -332,11 +347,21 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     return { reserved: fromMicros(room.reserved_micros), unspent: fromMicros(room.unspent_micros) };
   }
 
-  private async askLease<T extends { stop?: boolean }>(route: string, fields: object): Promise<T> {
+  private async askLease<T extends { stop?: boolean }>(
+    type: "reserve" | "headroom" | "sources",
+    fields: object,
+  ): Promise<T> {
     const signal = AbortSignal.any([this.signal, this.endSignal()]);
+    const body = { ...this.holder, ...fields };
+    const overHttp = () => this.host.http.send<T>(this.request([type], body), Infinity, signal);
+    const retry = (error: unknown) => (isTransient(error) ? overHttp() : Promise.reject(error));
     let response: T;
     try {
-      response = await this.host.http.send<T>(this.request([route], fields), Infinity, signal);
+      const sent =
+        type === "sources"
+          ? undefined
+          : this.host.request(this, { type, body, timeoutMs: RESPONSE_MS, signal });
+      response = (await (sent?.catch(retry) ?? overHttp())) as T;
     } catch (error) {
       if (!(error instanceof ApiError)) throw error;
       if (error.type === "limit_reached") throw new LimitReached(error.message);
@@ -365,6 +390,13 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   /** Calls a function of the handler, so that its stray errors fail this attempt. */
   inScope<T>(run: () => T): T {
     return runInScope(this.call, run);
+  }
+
+  /** Sends one request. A retry uses HTTP, in case this message is what broke the socket. */
+  send<T>(request: AttemptRequest, isRetry: boolean): Promise<T> {
+    const { type, name = "", body, timeoutMs } = request;
+    const sent = isRetry ? undefined : this.host.request(this, request);
+    return (sent as Promise<T> | undefined) ?? this.post(ROUTES[type](name), body, timeoutMs);
   }
 
   /** Sends one HTTP request about the attempt, without retries. */
@@ -490,9 +522,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     const [timeoutMs, sentAt] = [HEARTBEAT_MS, this.clock.now()];
     let answer: HeartbeatAnswer;
     try {
-      const sent = this.host.request(this, { type: "heartbeat", body, timeoutMs, release: false });
-      const response = await (sent ?? this.post(["heartbeat"], body, timeoutMs));
-      const { stop, expires_ms } = response as Schemas["HeartbeatAnswer"];
+      const request = { type: "heartbeat", body, timeoutMs } as const;
+      const { stop, expires_ms } = await this.send<Schemas["HeartbeatAnswer"]>(request, false);
       this.kept?.renewed(sentAt);
       answer = { status: stop ? "end_requested" : "renewed", expires_ms };
     } catch (error) {
@@ -512,9 +543,9 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     let answer: ReportAnswer = "accepted";
     try {
       const request = { type, body, timeoutMs: RESPONSE_MS, release: !this.call.isRunning };
-      // Retries use HTTP, in case this message is what broke the socket.
+      // Only a response over the socket has the call's journal entry.
       const sent = this.reports++ === 0 ? this.host.request(this, request) : undefined;
-      const response = await (sent ?? this.post([type.replace("_", "-")], body));
+      const response = await (sent ?? this.send(request, true));
       if (sent && isSuccess) this.completed = response as Completion;
       for (const { pointer, message } of (response as Schemas["Settled"])?.errors ?? []) {
         const shown = this.call.masker.error(message);
