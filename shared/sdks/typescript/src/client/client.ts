@@ -34,8 +34,8 @@ import type { Schemas } from "../types.js";
 import type { Cost } from "../worker/costs.js";
 import { type Connection, Connections, type Filter } from "./connection.js";
 import { type Held, StartingTask, TaskHandle } from "./handle.js";
+import { ClientHttp } from "./http.js";
 import { type Key, keyOf, type SendSignalOptions, signalFields } from "./messages.js";
-import { ClientHttp } from "./outside-tasks.js";
 import { sum } from "./reports.js";
 import { Routes } from "./routes.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
@@ -63,7 +63,10 @@ type KeptSignal = SendSignalOptions & { key: Key } & ({ keep: unknown } | { star
  * Starts, inspects and controls tasks. Connects on first use and does not need to be closed.
  *
  * Reuse one client, because concurrent starts share batch requests, and concurrent waits share a
- * few streams. After `continueAsNew`, its methods read only the generation whose ID you pass,
+ * few streams. A busy client moves both to one WebSocket connection, which never keeps an idle
+ * process alive.
+ *
+ * After `continueAsNew`, its methods read only the generation whose ID you pass,
  * except for `wait`, `lease` and `stopPlan`. A `TaskHandle` follows the whole job.
  */
 export class Client extends Routes {

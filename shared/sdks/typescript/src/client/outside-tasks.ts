@@ -1,7 +1,6 @@
 // Keeps a task's own code from sending requests, which every replay would repeat.
 
 import { activeTask, misuse } from "../functions/context.js";
-import { type Call, Http } from "../transport/http.js";
 
 /** Requests that share a batch or a stream must call this before they join it. */
 export function refuseInTask(): void {
@@ -10,11 +9,4 @@ export function refuseInTask(): void {
     "a task's own code cannot use a client, because every replay would repeat the request; make " +
       "it in app.step() or runStep(). To start an app.task(), call its own start()",
   );
-}
-
-export class ClientHttp extends Http {
-  override async once<T>(call: Call, signal?: AbortSignal): Promise<T> {
-    refuseInTask();
-    return super.once(call, signal);
-  }
 }

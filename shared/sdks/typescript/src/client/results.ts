@@ -142,7 +142,14 @@ export class Results {
     const waitMs = LONG_POLL_MS;
     const body = { tasks: [...stream.tasks], wait_ms: waitMs, follow: true };
     try {
-      const call = { method: "POST" as const, path: "/v1/results", body, waitMs, onValue };
+      const call = {
+        method: "POST",
+        path: "/v1/results",
+        message: "results",
+        body,
+        waitMs,
+        onValue,
+      } as const;
       await this.http.once(call, stream.closed.signal);
       return transient;
     } catch (error) {

@@ -77,7 +77,7 @@ export class Submissions {
     const body = { tasks: batch.map(({ item }) => item) };
     const patienceMs = Math.max(...batch.map(({ deadline }) => deadline)) - performance.now();
     try {
-      const call = { method: "POST" as const, path: "/v1/tasks/batch", body };
+      const call = { method: "POST", path: "/v1/tasks/batch", message: "submit", body } as const;
       const { results } = await this.http.send<Schemas["BatchResponse"]>(call, patienceMs);
       for (const [index, submission] of batch.entries()) this.settle(submission, results[index]);
     } catch (error) {

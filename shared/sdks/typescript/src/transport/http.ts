@@ -46,6 +46,8 @@ export interface Call {
   idempotent?: boolean;
   /** Limits the pause before each retry. */
   retryMsMax?: number;
+  /** The type of the message that stands for the call on a client's WebSocket connection. */
+  message?: "submit" | "results";
 }
 
 export class Http {
@@ -57,7 +59,7 @@ export class Http {
     hasConnected: false,
     hasWarned: false,
   };
-  private readonly headers: Record<string, string> = {};
+  protected readonly headers: Record<string, string> = {};
 
   constructor(address: Address) {
     this.locator = new Locator(address);
@@ -86,8 +88,7 @@ export class Http {
       value = objectOf(response);
       if (!value) throw this.rejection(endpoint, response);
     }
-    this.health.hasConnected = true;
-    this.health.hasWarned = false;
+    this.noteSuccess();
     return value as T;
   }
 
@@ -112,6 +113,11 @@ export class Http {
   warn(error: unknown): void {
     if (!this.health.hasWarned) console.warn(`standfast: ${(error as Error).message}; retrying`);
     this.health.hasWarned = true;
+  }
+
+  protected noteSuccess(): void {
+    this.health.hasConnected = true;
+    this.health.hasWarned = false;
   }
 
   protected async exchange({ origin }: Endpoint, request: Request): Promise<Response> {
@@ -156,6 +162,11 @@ export class Http {
   }
 }
 
+/** Returns the longest time that a call may go without traffic. */
+export function timeoutOf({ timeoutMs = RESPONSE_MS, waitMs = 0 }: Call): number {
+  return timeoutMs + waitMs;
+}
+
 function requestOf(endpoint: Endpoint, call: Call, signal: AbortSignal | undefined): Request {
   const { data, onValue, waitMs = 0 } = call;
   const headers = { ...endpoint.headers };
@@ -171,7 +182,7 @@ function requestOf(endpoint: Endpoint, call: Call, signal: AbortSignal | undefin
     path: endpoint.prefix + pathOf(call),
     headers,
     body: typeof body === "string" ? Buffer.from(body) : body,
-    timeoutMs: (call.timeoutMs ?? RESPONSE_MS) + waitMs,
+    timeoutMs: timeoutOf(call),
     isLong: waitMs > 0,
     signal,
     events: call.events,

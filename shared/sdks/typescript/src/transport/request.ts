@@ -7,7 +7,8 @@ import { eventDataParser } from "../sse.js";
 import { olderServerError, PROTOCOL_HEADER } from "./protocol.js";
 
 /** Idle connections are closed before servers and proxies typically close them. */
-const POOL = { keepAlive: true, timeout: 4000 };
+export const IDLE_MS = 4000;
+const POOL = { keepAlive: true, timeout: IDLE_MS };
 /** Bounds the connections per server that a burst of short requests opens. */
 const BOUNDED_POOL = { ...POOL, maxSockets: 64 };
 // Long requests have their own pool, so they never delay others. These agents use no proxy.
