@@ -162,6 +162,7 @@ test("a burst of calls shares a few requests", async () => {
 
 test("waits that start one by one are merged, survive an outage and leave no request", async () => {
   const proxy = await new ReverseProxy().start(rig.server.url);
+  proxy.allowsUpgrades = false; // It can count only the requests that use HTTP.
   const client = new Client({ url: proxy.url });
   const plan = { kind: "many", steps: [{ id: "a", uses: "signal", with: { name: "all" } }] };
   const results = [];

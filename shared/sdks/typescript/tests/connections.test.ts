@@ -6,8 +6,17 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import * as https from "node:https";
 import { describe, expect, test } from "vitest";
-import { type Address, Client, ConfigurationError, TaskCancelled, Worker } from "../src/index.js";
-import { gate, listen, ReverseProxy, Rig, until } from "./rig.js";
+import {
+  type Address,
+  Client,
+  ConfigurationError,
+  type Handler,
+  LimitReached,
+  NotSent,
+  TaskCancelled,
+  Worker,
+} from "../src/index.js";
+import { gate, listen, ONCE, ReverseProxy, Rig, until } from "./rig.js";
 
 const rig = new Rig();
 
@@ -40,6 +49,29 @@ describe.each(["socket", "polling"])("a worker that uses %s", (transport) => {
     expect(proxy.count("/complete")).toBe(transport === "socket" ? 0 : 10);
   });
 
+  test("records effects and reserves budget", async () => {
+    const proxy = await proxied();
+    const effect = { class: "irreversible", request: 1 } as const;
+    const refuse = () => Promise.reject(new NotSent("the bank is closed"));
+    const spend: Handler = async (_, attempt) => {
+      await attempt.reserve({ usd: 0.25 });
+      const { reserved } = await attempt.headroom({ usd: 2 });
+      const refused = await attempt
+        .effect({ ...effect, name: "a", send: refuse })
+        .catch((it) => it);
+      const receipt = await attempt.effect({ ...effect, name: "b", send: () => ({ id: 7 }) });
+      const excess = await attempt.reserve({ usd: 2 }).catch((it) => it);
+      seen.push(reserved, refused, receipt, excess);
+    };
+    const seen: unknown[] = [];
+    await rig.work({ spend }, { url: proxy.url });
+    await rig.client.start("spend", {}, { ...ONCE, lease: { limits: { usd: 1 } } }).result();
+    expect(seen).toEqual([{ usd: 1 }, expect.any(NotSent), { id: 7 }, expect.any(LimitReached)]);
+    const routes = ["/reserve", "/headroom", "/a", "/not-landed", "/b", "/receipt"];
+    const expected = transport === "socket" ? [0, 0, 0, 0, 0, 0] : [2, 1, 1, 1, 1, 1];
+    expect(routes.map((route) => proxy.count(route))).toEqual(expected);
+  });
+
   test.each([404, 200])("keeps its result while a proxy returns an HTML %i", async (status) => {
     const proxy = await proxied();
     let runs = 0;
@@ -70,6 +102,30 @@ describe.each(["socket", "polling"])("a worker that uses %s", (transport) => {
     expect(seen.runs).toBe(70);
     expect(seen.peak).toBeLessThanOrEqual(3);
   });
+});
+
+test.each([
+  ["reserve", "/reserve"],
+  ["intent", "/effects/pay"],
+  ["receipt", "/receipt"],
+])("the %s request that is lost with the socket is retried over HTTP", async (lost, route) => {
+  const proxy = await new ReverseProxy().start(rig.server.url);
+  // The worker notices the cut only after it has written the request.
+  const cutBefore = (type: string) => void (type === lost && proxy.cut());
+  let sent = 0;
+  const send = () => {
+    cutBefore("receipt");
+    return ++sent;
+  };
+  const pay: Handler = async (_, attempt) => {
+    cutBefore("reserve");
+    await attempt.reserve({ usd: 0.1 });
+    cutBefore("intent");
+    return attempt.effect({ name: "pay", class: "irreversible", request: 1, send });
+  };
+  await rig.work({ [lost]: pay }, { url: proxy.url });
+  expect(await rig.client.start(lost, {}, ONCE).result()).toBe(1);
+  expect([sent, proxy.count(route)]).toEqual([1, 1]);
 });
 
 test("a polling worker moves to a socket and keeps its running attempt", async () => {

@@ -37,6 +37,22 @@ export class Installation {
     return made.stdout.trim();
   }
 
+  async revokeTokens(principal: string): Promise<void> {
+    const token = (...args: string[]) =>
+      promisify(execFile)(BINARY, ["token", ...args], this.place());
+    const { stdout } = await token("list");
+    for (const line of stdout.split("\n")) {
+      if (line.includes(principal)) await token("revoke", line.split(" ")[0] as string);
+    }
+  }
+
+  /** Starts an API process and returns its URL. */
+  async api(): Promise<string> {
+    const address = `127.0.0.1:${await freePort()}`;
+    await this.run(BINARY, ["api", "--listen", address], new RegExp(address));
+    return `http://${address}`;
+  }
+
   async stop(): Promise<void> {
     for (const end of this.ends) await end();
     await rm(this.folder, { recursive: true });

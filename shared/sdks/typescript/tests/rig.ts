@@ -94,6 +94,8 @@ export class ReverseProxy {
   protocol: string | undefined;
   readonly paths: string[] = [];
   upgrades = 0;
+  refusedUpgrades = 0;
+  openUpgrades = 0;
   openRequests = 0;
   private readonly sockets = new Set<Socket>();
 
@@ -119,9 +121,13 @@ export class ReverseProxy {
     });
     server.on("upgrade", ({ url, headers }, near) => {
       near.on("error", () => {});
-      if (this.outage || !this.allowsUpgrades)
+      if (this.outage || !this.allowsUpgrades) {
+        this.refusedUpgrades++;
         return void near.end("HTTP/1.1 404 Not Found\r\n\r\n");
+      }
       this.upgrades++;
+      this.openUpgrades++;
+      near.on("close", () => this.openUpgrades--);
       const far = connect(Number(new URL(upstream).port), "127.0.0.1");
       const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
       far.on("error", () => near.destroy()).write(`GET ${url} HTTP/1.1\r\n${lines.join("")}\r\n`);
