@@ -33,6 +33,10 @@ export class TransientMap<Key extends string | number, Value extends object> {
     return this.boxes.delete(key);
   }
 
+  *values(): Generator<Value> {
+    for (const { value } of this.boxes.values()) yield value as Value;
+  }
+
   *[Symbol.iterator](): Generator<[Key, Value]> {
     for (const [key, { value }] of this.boxes) yield [key, value as Value];
   }

@@ -62,12 +62,11 @@ export class Effects {
 
   /** True if one waits for a claim that surely holds. */
   wantRenewal(now: number, claim: HeldClaim): boolean {
-    return [...this.known.values()].some(
-      ({ state, requestedAt }) =>
-        state.is === "requested" &&
-        state.notBefore <= now &&
-        !claim.holdsForEffect(now, requestedAt),
-    );
+    for (const { state, requestedAt } of this.known.values()) {
+      const isDue = state.is === "requested" && state.notBefore <= now;
+      if (isDue && !claim.holdsForEffect(now, requestedAt)) return true;
+    }
+    return false;
   }
 
   /** Gives until when something is under way that is worth waiting for. */
@@ -86,11 +85,13 @@ export class Effects {
 
   /** Gives when the next intent or report is repeated. */
   nextRetry(now: number): number {
-    const retries = [...this.known.values()].flatMap(({ state }) => {
-      if (state.is === "requested") return state.notBefore;
-      return state.is === "reporting" && state.sendAt !== undefined ? state.sendAt : [];
-    });
-    return Math.min(Number.POSITIVE_INFINITY, ...retries.filter((at) => at > now));
+    let first = Infinity;
+    for (const { state } of this.known.values()) {
+      const reportAt = state.is === "reporting" ? state.sendAt : undefined;
+      const at = state.is === "requested" ? state.notBefore : reportAt;
+      if (at !== undefined && at > now) first = Math.min(first, at);
+    }
+    return first;
   }
 
   /**

@@ -48,16 +48,13 @@ export class AttemptMachine {
     this.actions = [];
     this.now = Math.max(this.now, now);
     this.take(input);
-    for (const step of [
-      this.endInTime,
-      this.start,
-      this.abandon,
-      this.advanceEffects,
-      this.sendReport,
-      this.sendHeartbeat,
-    ]) {
-      if (!this.isOver) step.call(this);
-    }
+    if (this.isOver) return this.actions;
+    this.endInTime();
+    this.start();
+    this.abandon();
+    this.advanceEffects();
+    this.sendReport();
+    if (!this.isOver) this.sendHeartbeat();
     return this.actions;
   }
 
@@ -65,16 +62,15 @@ export class AttemptMachine {
   nextWake(): number | undefined {
     if (this.isOver) return undefined;
     const { report, forcedUntil, now } = this;
-    const times = [
-      this.claim.nextHeartbeat(this.wantsHeartbeat()),
-      this.handler.timeOver()?.at,
-      this.abandonAt(),
+    const first = Math.min(
+      this.claim.nextHeartbeat(this.wantsHeartbeat()) ?? Infinity,
+      this.handler.timeOver()?.at ?? Infinity,
+      this.abandonAt() ?? Infinity,
       this.effects.nextRetry(now),
-      this.isReportHeld() ? undefined : report?.sendAt,
-      report?.givesUpAt(forcedUntil),
-      report && forcedUntil !== undefined && forcedUntil > now ? forcedUntil : undefined,
-    ];
-    const first = Math.min(...times.map((at) => at ?? Number.POSITIVE_INFINITY));
+      this.isReportHeld() ? Infinity : (report?.sendAt ?? Infinity),
+      report?.givesUpAt(forcedUntil) ?? Infinity,
+      report && forcedUntil !== undefined && forcedUntil > now ? forcedUntil : Infinity,
+    );
     return Number.isFinite(first) ? first : undefined;
   }
 
@@ -218,6 +214,7 @@ export class AttemptMachine {
   }
 
   private advanceEffects(): void {
+    if (this.effects.areSettled) return;
     const maySend = this.handler.state.is === "running";
     this.actions.push(...this.effects.advance({ now: this.now, claim: this.claim, maySend }));
   }

@@ -99,7 +99,7 @@ export class TestWorker extends Pool {
 
   /** Notifies the attempts that the engine wants to stop. */
   async deliverCancellations(): Promise<void> {
-    for (const attempt of [...this.attempts] as RecordedAttempt[]) {
+    for (const attempt of [...this.attempts.values()] as RecordedAttempt[]) {
       if (attempt.isNotified) continue;
       const path = ["claims", attempt.claim.task, attempt.claim.step, "control"];
       const { stop } = await this.world.namespace

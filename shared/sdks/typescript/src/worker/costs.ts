@@ -58,6 +58,7 @@ export class Costs {
 
   /** Like `total`, with the meters that were reported as zero. Others cost their estimate. */
   reported(): Cost {
+    if (this.micros.size + this.unfinished.size === 0) return {};
     const zeros = [...this.micros.keys()].map((name) => [name, 0]);
     const estimates = new Costs();
     for (const cost of this.unfinished) estimates.add(cost);

@@ -67,7 +67,7 @@ export class Intake {
         await this.poll(announced.again_ms, performance.now() + durationMs);
       }
     } finally {
-      for (const attempt of this.pool.attempts) attempt.pollForCancellation();
+      for (const attempt of this.pool.attempts.values()) attempt.pollForCancellation();
       if (this.isAnnounced) await this.leave();
     }
   }
@@ -105,7 +105,7 @@ export class Intake {
     return {
       hello: () => ({
         body: { ...this.announcement(false), concurrency: pool.concurrencyMax },
-        attempts: [...pool.attempts].map(({ claim: { task, step, attempt } }) => ({
+        attempts: [...pool.attempts.values()].map(({ claim: { task, step, attempt } }) => ({
           task,
           step,
           attempt,
@@ -113,7 +113,7 @@ export class Intake {
       }),
       onWelcome: () => {
         // Cancellations may have been missed while there was no connection.
-        for (const attempt of pool.attempts) attempt.handle({ type: "cancel_notice" });
+        for (const attempt of pool.attempts.values()) attempt.handle({ type: "cancel_notice" });
         pool.publishLimit();
       },
       onClaim: (claim, requestedAt) => pool.start(claim, requestedAt),
@@ -130,7 +130,7 @@ export class Intake {
     const { pool } = this;
     const done = new AbortController();
     const announcing = this.keepAnnouncing(announceMs, done.signal);
-    for (const attempt of pool.attempts) attempt.pollForCancellation();
+    for (const attempt of pool.attempts.values()) attempt.pollForCancellation();
     try {
       while (pool.state === "working" && performance.now() < deadline) {
         await pool.until(() => pool.freeSlots > 0 || pool.state !== "working");

@@ -35,10 +35,11 @@ export class Pool implements AttemptHost {
   now = SYSTEM_CLOCK.now;
   /** A test kit replaces the real time and the random seed with which a function begins. */
   begin: ((claim: Schemas["Claim"]) => Beginning) | undefined;
-  /** The attempts that are running or not yet reported. */
-  readonly attempts = new TransientSet<RunningAttempt>();
-  /** The same attempts by key. A store failover can lose a claim and then issue it again. */
-  private readonly running = new TransientMap<string, RunningAttempt>();
+  /**
+   * The attempts that are running or not yet reported, by `attemptKey`. A store failover can lose a
+   * claim and then issue it again.
+   */
+  readonly attempts = new TransientMap<string, RunningAttempt>();
   connection: Connection | undefined;
   /** Set once the worker runs. The test kit's claims need none, because its clock is virtual. */
   keeper: ClaimKeeper | undefined;
@@ -95,7 +96,8 @@ export class Pool implements AttemptHost {
 
   /** Runs a claimed attempt, or hands it back during shutdown. */
   start(claim: Schemas["Claim"], requestedAt: number): void {
-    if (this.running.has(attemptKey(claim))) {
+    const key = attemptKey(claim);
+    if (this.attempts.has(key)) {
       this.changed(); // The duplicate has used a credit.
       return;
     }
@@ -107,7 +109,7 @@ export class Pool implements AttemptHost {
     masker.addInput(claim.input, claim.sensitive, this.stepDefaults.get(claim.handler)?.sensitive);
     const attempt: RunningAttempt = this.createAttempt(claim, handler, requestedAt, masker);
     this.occupants.add(attempt);
-    withoutSpan(() => this.launch(attempt, this.state === "working" && handler !== undefined));
+    withoutSpan(() => this.launch(attempt, key, this.state === "working" && handler !== undefined));
     this.auto?.observe();
     if (this.auto && this.credit <= AUTO_OFFER_MAX / 2) this.changed();
   }
@@ -119,10 +121,12 @@ export class Pool implements AttemptHost {
     requestedAt: number,
     masker: Masker,
   ): Promise<Completion | undefined> {
-    if (this.running.has(attemptKey(claim))) return Promise.resolve(undefined);
+    const key = attemptKey(claim);
+    if (this.attempts.has(key)) return Promise.resolve(undefined);
     return new Promise((resolve) => {
       this.launch(
         this.createAttempt(claim, handler, requestedAt, masker, resolve),
+        key,
         handler !== undefined,
       );
     });
@@ -145,9 +149,9 @@ export class Pool implements AttemptHost {
     return new RunningAttempt(this, claim, handler, requestedAt, masker, onEnded);
   }
 
-  private launch(attempt: RunningAttempt, canRun: boolean): void {
-    this.attempts.add(attempt);
-    this.running.set(attemptKey(attempt.claim), attempt);
+  private launch(attempt: RunningAttempt, key: string, canRun: boolean): void {
+    attempt.key = key;
+    this.attempts.set(key, attempt);
     if (!this.connection) attempt.pollForCancellation();
     if (this.state === "forced") attempt.handle({ type: "force_shutdown" });
     else if (canRun) attempt.prepare();
@@ -155,7 +159,7 @@ export class Pool implements AttemptHost {
   }
 
   cancel(id: AttemptId): void {
-    this.running.get(attemptKey(id))?.handle({ type: "cancel_notice" });
+    this.attempts.get(attemptKey(id))?.handle({ type: "cancel_notice" });
   }
 
   drain(): void {
@@ -166,7 +170,7 @@ export class Pool implements AttemptHost {
 
   force(): void {
     this.state = "forced";
-    for (const attempt of this.attempts) attempt.handle({ type: "force_shutdown" });
+    for (const attempt of this.attempts.values()) attempt.handle({ type: "force_shutdown" });
   }
 
   request(attempt: RunningAttempt, request: AttemptRequest): Promise<unknown> | undefined {
@@ -185,9 +189,8 @@ export class Pool implements AttemptHost {
   }
 
   onEnded(attempt: RunningAttempt): void {
-    this.attempts.delete(attempt);
+    this.attempts.delete(attempt.key);
     this.releasing.delete(attempt);
-    this.running.delete(attemptKey(attempt.claim));
     this.changed();
   }
 

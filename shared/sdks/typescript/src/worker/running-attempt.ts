@@ -83,6 +83,8 @@ export interface AttemptHost {
 }
 
 export class RunningAttempt implements AttemptBackend, CallListener {
+  /** Set by the pool that runs it. */
+  key = "";
   readonly additions = new Additions();
   readonly holder: { worker: string; attempt: number; epoch: number };
 

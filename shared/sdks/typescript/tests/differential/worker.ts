@@ -92,7 +92,7 @@ function pauseAtBoundaries(worker: Worker, passed: Set<string>): void {
   });
   const pool: Pool = Reflect.get(worker, "pool");
   const timer = setInterval(() => {
-    const boundaries = [...pool.attempts].map(({ claim: { task, step }, holder }) => {
+    const boundaries = [...pool.attempts.values()].map(({ claim: { task, step }, holder }) => {
       return { task, step, holder, call: paused.get(`${task}/${step}`) ?? "" };
     });
     if (paused.size === 0 || boundaries.some(({ call }) => call === "")) return;
