@@ -175,8 +175,6 @@ class Encoder {
         return "null";
       case "object":
         if (value === null) return "null";
-        // The first test avoids the slow `instanceof` of a branded class.
-        if ("json" in value && value instanceof Snapshot) return this.verbatim(value.json);
         return this.nested(value);
       default:
         throw new Error(`expected data, found a ${typeof value}`);
@@ -194,22 +192,25 @@ class Encoder {
   }
 
   private nested(value: object): string {
+    const prototype = Array.isArray(value) ? Array.prototype : Object.getPrototypeOf(value);
+    const isLiteral = prototype === Object.prototype || prototype === Array.prototype;
+    // The first test avoids the slow `instanceof` of a branded class.
+    if (!isLiteral && value instanceof Snapshot) return this.verbatim(value.json);
     const { ancestors } = this;
     if (ancestors.includes(value)) throw new Error("it is a circular reference");
     if (ancestors.push(value) > DEPTH_MAX) throw new Error(`it is nested over ${DEPTH_MAX} levels`);
-    const json = this.object(value);
+    const json = this.object(value, prototype);
     ancestors.pop();
     return json;
   }
 
-  private object(value: { toJSON?: unknown }): string {
+  private object(value: { toJSON?: unknown }, prototype: unknown): string {
     if (typeof value.toJSON === "function") {
       const converted: unknown = value.toJSON();
       if (converted === null && types.isDate(value)) throw new Error("the date is invalid");
       if (converted !== value) return this.value(converted);
     }
     if (Array.isArray(value)) return this.items(value);
-    const prototype = Object.getPrototypeOf(value);
     if (prototype === Object.prototype || prototype === null) return this.fields(value, false);
     return this.instance(value);
   }

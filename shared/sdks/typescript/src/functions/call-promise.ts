@@ -20,7 +20,8 @@ export class Link {
 
   /** Whether the code has asked for the value. */
   get isRead(): boolean {
-    return this.hasLost || this.readers.values().some((it) => !it.isPassive || it.isRead);
+    for (const reader of this.readers) if (!reader.isPassive || reader.isRead) return true;
+    return this.hasLost;
   }
 
   /** Whether code would receive the value, or has yet to ask for it. */

@@ -197,7 +197,8 @@ export class Call {
     if (covers && (spec.step.approval || spec.step.effect)) message.covers = covers;
     if (spec.isInterruptible) message.interruptible = true;
     if (this.overtakes.length > 0) message.overtakes = this.overtakes.splice(0);
-    if (this.hint) message.hint = this.hint;
+    const { hint } = this;
+    if (hint) message.hint = hint;
     const { shareable, stored, bases } = this;
     if (shareable === undefined) return message;
     const patches = bases.map(({ id, args }) => ({ base: id, ...patch(args, shareable) }));

@@ -49,6 +49,7 @@ const STALL_MS = 1000;
 const BUSY_MS_MAX = 10_000;
 /** Replaces both for code that is known to wait for I/O or a shared limiter. */
 const UNORDERED_MS_MAX = 120_000;
+const SEED_BYTES = 16;
 
 /** The server and worker as a function sees them. `replay` provides them from a journal. */
 export interface FunctionHost {
@@ -505,8 +506,8 @@ export class Driver implements Runner {
     const room = BATCH_MAX - timers.outbox.length - calls.length;
     const start = this.startable([...waiting.slice(0, room), ...local]);
     if (execution.ending !== ending) return Promise.resolve();
-    const sent = [...start.filter((it) => it.spec.covers && inline.has(it)), ...calls];
     if (calls.length + start.length === 0) return undefined;
+    const sent = [...start.filter((it) => it.spec.covers && inline.has(it)), ...calls];
     for (const call of calls) {
       unsent.delete(call);
       if (call.spec.body) inline.add(call);
@@ -522,6 +523,7 @@ export class Driver implements Runner {
   private startable(candidates: Call[]): Call[] {
     const { running, execution } = this;
     const free = OWN_SLOTS - (running.size - this.spares) + this.host.spareSlots;
+    if (!candidates.some(({ spec }) => spec.recording)) return take(candidates, free);
     const active = [...running].flatMap((id) => execution.pending.get(id)?.spec.recording ?? []);
     const starting: typeof active = [];
     return take(candidates, free, ({ id, spec: { recording } }) => {
@@ -535,8 +537,10 @@ export class Driver implements Runner {
   private nextBatch(reserved: number): Call[] {
     const { losers, unsent, pending } = this.execution.calls;
     if (unsent.size === 0) return [];
-    const known = [...this.open].map((id) => pending.get(id)).filter((it) => it !== undefined);
-    let calls = take(known, BATCH_MAX - reserved, (call) => unsent.has(call));
+    const isUnsent = (id: string) => unsent.has(pending.get(id) as Call);
+    let calls = take(this.open, BATCH_MAX - reserved, isUnsent).map(
+      (id) => pending.get(id) as Call,
+    );
     if (calls.length === 0) {
       calls = take(unsent, Math.min(BATCH_MAX, OPEN_MAX - this.open.size) - reserved);
       const repeat = calls.findIndex((call) => losers.mayRepeat(call));
@@ -659,15 +663,10 @@ export class Driver implements Runner {
     const { received: from, recorded } = execution;
     const { cleanup } = this.definition.registry;
     execution.isCurrent &&= !request.calls?.length;
-    const response = await this.host.sync({
-      from,
-      recorded,
-      runtime: RUNTIME,
-      cleanup,
-      ...(this.definition.isPinned && { pinned: true }),
-      ...(request.calls?.length && execution.unstoredBeginning),
-      ...request,
-    });
+    const message: SyncRequest = { from, recorded, runtime: RUNTIME, cleanup };
+    if (this.definition.isPinned) message.pinned = true;
+    if (request.calls?.length) Object.assign(message, execution.unstoredBeginning);
+    const response = await this.host.sync(Object.assign(message, request));
     if (response.seed) execution.unstoredBeginning = undefined;
     if (request.describe) {
       execution.configure(response);
@@ -740,8 +739,15 @@ export class Driver implements Runner {
   }
 }
 
+/** Random bytes for the next seeds. Drawing them costs the same for one seed as for all. */
+let entropy = Buffer.alloc(0);
+let entropyUsed = 0;
+
 function begin(): Beginning {
-  return { started_at_ms: Date.now(), seed: randomBytes(16).toString("hex") };
+  if (entropyUsed === entropy.length) [entropy, entropyUsed] = [randomBytes(256 * SEED_BYTES), 0];
+  entropyUsed += SEED_BYTES;
+  const seed = entropy.toString("hex", entropyUsed - SEED_BYTES, entropyUsed);
+  return { started_at_ms: Date.now(), seed };
 }
 
 /** Returns the first matching items without visiting the rest. */

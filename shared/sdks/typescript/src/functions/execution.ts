@@ -17,7 +17,7 @@ import { TaskClock } from "./clock.js";
 import { activeTask, executions, misuse, runInTask, runOutsideTask } from "./context.js";
 import type { TaskContext, TaskDefinition } from "./definitions.js";
 import { Generator } from "./generator.js";
-import { replaceGlobals } from "./globals/install.js";
+import { replaceGlobals, replaceGlobalsSoon } from "./globals/install.js";
 import { CallIds } from "./identity.js";
 import { watchModelRequests } from "./model-requests.js";
 import { NativeRaces } from "./native-races.js";
@@ -149,7 +149,7 @@ export class Execution implements Scope {
     this.calls = new Calls(this, new CallIds(step), true);
     this.timers = new Timers(this, step);
     unrecorded(this);
-    replaceGlobals();
+    replaceGlobalsSoon();
     watchModelRequests();
   }
 

@@ -4,11 +4,12 @@ import { hash } from "node:crypto";
 
 /** The most that `readUIntBE` reads, which also bounds the range of `randomInt`. */
 const INTEGER_BYTES = 6;
+const EMPTY = Buffer.alloc(0);
 
 export class Generator {
   private position = "";
   private blocks = 0;
-  private block = Buffer.alloc(0);
+  private block = EMPTY;
 
   constructor(private readonly seed: string) {}
 
@@ -16,7 +17,7 @@ export class Generator {
   moveTo(call: string, settledAt: number | undefined): void {
     this.position = `${call} ${settledAt}`;
     this.blocks = 0;
-    this.block = this.block.subarray(0, 0);
+    this.block = EMPTY;
   }
 
   /** Returns a `Buffer`, whose type the package's declarations cannot name. */

@@ -43,15 +43,16 @@ export class CallIds {
     if (stem.startsWith(WHOLE)) return stem.slice(WHOLE.length);
     for (let count = (this.counters.get(stem) ?? 0) + 1; ; count++) {
       const id = `${stem}-${count}`;
-      if (!this.early.has(id) && !reserved?.has(id)) return id;
+      if (!(this.early.size > 0 && this.early.has(id)) && !reserved?.has(id)) return id;
     }
   }
 
   take(id: string): void {
     const stem = stemOf(id);
     let count = this.counters.get(stem) ?? 0;
-    this.early.add(id);
-    while (this.early.delete(`${stem}-${count + 1}`)) count++;
+    if (id === `${stem}-${count + 1}`) count++;
+    else this.early.add(id);
+    while (this.early.size > 0 && this.early.delete(`${stem}-${count + 1}`)) count++;
     this.counters.set(stem, count);
   }
 }
@@ -69,10 +70,11 @@ function canonical(value: unknown): string {
   if (typeof value === "string") return SPECIAL.test(value) ? JSON.stringify(value) : `"${value}"`;
   if (typeof value !== "object" || value === null) return String(value);
   if (Array.isArray(value)) return `[${value.map(canonical).join(",")}]`;
-  const fields = Object.keys(value)
-    .sort()
-    .map((key) => `${canonical(key)}:${canonical((value as Record<string, unknown>)[key])}`);
-  return `{${fields.join(",")}}`;
+  let fields = "";
+  for (const key of Object.keys(value).sort()) {
+    fields += `${fields && ","}${canonical(key)}:${canonical((value as Record<string, unknown>)[key])}`;
+  }
+  return `{${fields}}`;
 }
 
 export function digest(

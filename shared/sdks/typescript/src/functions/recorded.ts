@@ -36,7 +36,9 @@ export class RecordedCalls {
   }
 
   delete(id: string): boolean {
-    const key = `${stemOf(id)} ${this.records.get(id)?.fingerprint}`;
+    const record = this.records.get(id);
+    if (!record) return false;
+    const key = `${stemOf(id)} ${record.fingerprint}`;
     if (this.twins.get(key)?.delete(id) && !this.twins.get(key)?.size) this.twins.delete(key);
     this.ids.delete(id);
     return this.records.delete(id);

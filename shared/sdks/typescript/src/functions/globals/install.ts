@@ -2,6 +2,7 @@
 
 import { syncBuiltinESMExports } from "node:module";
 import { shared } from "../../copies.js";
+import { setImmediate } from "../../real-timers.js";
 import { activeTask, type TaskScope } from "../context.js";
 import { CLOCKS } from "./clocks.js";
 import { COMBINATORS } from "./combinators.js";
@@ -24,15 +25,30 @@ export interface Replacement {
 const ALL = [...CLOCKS, ...RANDOMNESS, ...TIMERS, ...COMBINATORS];
 const installed = shared("replaced globals", () => new WeakSet<object>());
 
-/** Call it again before each run, because a test runner may have put its fakes on top. */
+let isScheduled = false;
+
+/**
+ * Replaces them again before any turn that is requested later, because a test runner may have put
+ * its fakes on top. The functions that start in one iteration of the event loop share that work.
+ */
+export function replaceGlobalsSoon(): void {
+  if (isScheduled) return;
+  isScheduled = true;
+  setImmediate(() => {
+    isScheduled = false;
+    replaceGlobals();
+  });
+}
+
 export function replaceGlobals(): void {
   let hasChanged = false;
   for (const replacement of ALL) {
-    const { name, wrap = (original) => forTasks(original, replacement) } = replacement;
+    const { name, wrap } = replacement;
     const owner = replacement.owner();
     const original: unknown = owner && Reflect.get(owner, name);
-    if (!owner || typeof original !== "function" || installed.has(original)) continue;
-    const value = wrap(original as Callable);
+    if (!owner || typeof original !== "function") continue;
+    if (installed.has(original)) continue;
+    const value = wrap?.(original as Callable) ?? forTasks(original as Callable, replacement);
     const { enumerable = false } = Object.getOwnPropertyDescriptor(owner, name) ?? {};
     installed.add(value);
     const field = { value, enumerable, writable: true, configurable: true };
