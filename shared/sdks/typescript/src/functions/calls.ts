@@ -27,6 +27,8 @@ export class Calls {
   readonly undecided = new Set<Call>();
   /** The pending local and inline calls that it has sent. Only this function can start them. */
   readonly inline = new Set<Call>();
+  /** The pending calls that are running in this process. */
+  readonly running = new Set<Call>();
   /** The pending calls whose cancellation has not been sent. */
   readonly cancelled = new Set<Call>();
   /** The unreported IDs of abandoned calls, and of cancelled ones that settled anyway. */
@@ -129,7 +131,8 @@ export class Calls {
 
   remove(call: Call): void {
     this.pending.delete(call.id);
-    for (const set of [this.undecided, this.unsent, this.inline, this.cancelled]) set.delete(call);
+    const { undecided, unsent, inline, running, cancelled } = this;
+    for (const set of [undecided, unsent, inline, running, cancelled]) set.delete(call);
     if (this.unordered.get(call.identity) === call) this.unordered.delete(call.identity);
     this.losers.remove(call);
     call.close();

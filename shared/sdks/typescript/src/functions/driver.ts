@@ -99,8 +99,11 @@ export class Driver implements Runner {
   private sweptAt = 0;
   /** Results of local calls by journal position. */
   private readonly completions = new Map<number, JournalEntry>();
-  /** The calls that were listed in `start` since they last may have become ready. */
-  private readonly offered = new Set<Call>();
+  /**
+   * The `inline` calls that were not listed in `start` since they last may have become ready. Those
+   * that have settled since are dropped by `toOffer`.
+   */
+  private readonly unoffered = new Set<Call>();
   private open = new Set<string>();
   private described: Record<string, Description> = {};
   private exit: Exit | undefined;
@@ -185,6 +188,7 @@ export class Driver implements Runner {
     for (const id of new Set([...this.open, ...Object.keys(this.described)])) {
       execution.noteOpen(id, this.described[id] ?? {});
     }
+    this.offerAll();
     const { input, sensitive, approved = false } = this.host.claim;
     execution.isApproved = approved;
     execution.isSensitive = Boolean(sensitive?.length);
@@ -486,7 +490,7 @@ export class Driver implements Runner {
 
   /** Sends new calls and starts local ones. Returns `undefined` if there are none. */
   private send(): Action {
-    const { execution, offered, running } = this;
+    const { execution, unoffered } = this;
     const { timers, ending } = execution;
     const { inline, cancelled, unsent } = execution.calls;
     if (unsent.size + inline.size + timers.outbox.length === 0) return undefined;
@@ -500,7 +504,7 @@ export class Driver implements Runner {
       execution.settleAsFailed(restricted, message);
       return Promise.resolve();
     }
-    const waiting = take(inline, BATCH_MAX, (it) => !offered.has(it) && !running.has(it.id));
+    const waiting = this.toOffer();
     const local = calls.filter((call) => this.handlerOf(call) && !cancelled.has(call));
     // A tool's context may have changed while it waited for its approval, so it is sent again.
     const room = BATCH_MAX - timers.outbox.length - calls.length;
@@ -510,13 +514,31 @@ export class Driver implements Runner {
     const sent = [...start.filter((it) => it.spec.covers && inline.has(it)), ...calls];
     for (const call of calls) {
       unsent.delete(call);
-      if (call.spec.body) inline.add(call);
+      if (!call.spec.body) continue;
+      inline.add(call);
+      unoffered.add(call);
     }
-    for (const call of start) if (call.spec.body) offered.add(call);
+    for (const call of start) unoffered.delete(call);
     const messages = [...timers.outbox.splice(0), ...sent.map((it) => it.message())];
     // Offering a waiting call again is no progress, and must not postpone the suspension.
     if (calls.length > 0) this.progress.at = performance.now();
     return this.sync({ calls: messages, start: start.map(({ id }) => id) });
+  }
+
+  /** Returns the oldest calls that may have become ready. */
+  private toOffer(): Call[] {
+    const { unoffered, running } = this;
+    const { inline } = this.execution.calls;
+    for (const call of unoffered) {
+      if (inline.has(call))
+        return take(inline, BATCH_MAX, (it) => unoffered.has(it) && !running.has(it.id));
+      unoffered.delete(call);
+    }
+    return [];
+  }
+
+  private offerAll(): void {
+    for (const call of this.execution.calls.inline) this.unoffered.add(call);
   }
 
   /** Selects the calls that can run beside each other and the running ones. */
@@ -599,14 +621,14 @@ export class Driver implements Runner {
   }
 
   private wait(): Action {
-    const { calls, timers, cleanup, isComputing, task, expected } = this.execution;
-    const { pending, undecided } = calls;
-    const local = [...this.running].filter((id) => pending.has(id)).length + undecided.size;
-    const isRemote = pending.size > local || timers.hasDurable;
+    const { calls, timers, cleanup, task, expected } = this.execution;
+    const { pending, running, undecided } = calls;
+    const isRemote = pending.size > running.size + undecided.size || timers.hasDurable;
     if (this.running.size + undecided.size > 0) return isRemote ? this.poll() : this.idle();
     // On another build, suspending without an open call would be a mismatch.
     const missing = expected.values().find((id) => calls.changes.isOfOtherBuild(id));
     if (missing) return this.awaitCall(missing);
+    const { isComputing } = this.execution;
     if (isComputing && (!timers.hasPending || timers.isReleased || cleanup)) return this.stall();
     if (timers.isDueSoon && !isRemote) return this.stall();
     const lagMs = Math.min(2 * (lags.get(task) ?? 0), UNORDERED_MS_MAX);
@@ -618,13 +640,12 @@ export class Driver implements Runner {
     if (await this.idle(this.pollMs)) return;
     this.pollMs = Math.min(this.pollMs * 2, POLL_MS_MAX);
     // The server does not say which calls have become ready. A limit admits the oldest first.
-    const { offered, running } = this;
-    const isDue = performance.now() - this.sweptAt > offered.size * SWEEP_MS;
+    const { unoffered, running } = this;
+    const { inline } = this.execution.calls;
+    const isDue = performance.now() - this.sweptAt > inline.difference(unoffered).size * SWEEP_MS;
     if (isDue) this.sweptAt = performance.now();
     const waiting = (call: Call) => !running.has(call.id);
-    for (const call of take(this.execution.calls.inline, isDue ? Infinity : BATCH_MAX, waiting)) {
-      offered.delete(call);
-    }
+    for (const call of take(inline, isDue ? Infinity : BATCH_MAX, waiting)) unoffered.add(call);
     await this.sync({});
   }
 
@@ -638,7 +659,7 @@ export class Driver implements Runner {
       execution.suspend(suspension);
       if (execution.actions > actions) suspension.onStirred(false);
     }
-    this.offered.clear();
+    this.offerAll();
     if (this.exit || this.execution.nextEntry || this.refusedSuspensions++ === 0) return;
     // A call is ready for its function, but this code has not made it or cannot claim it yet.
     const [missing] = this.execution.expected;
@@ -689,17 +710,17 @@ export class Driver implements Runner {
 
   /** Lets the next call of a step try for the slot that another has freed. */
   private offerNext(ended: Call): void {
-    const { offered, running, execution } = this;
+    const { unoffered, running, execution } = this;
     const isNext = (call: Call) =>
       call !== ended &&
       call.spec.target === ended.spec.target &&
-      offered.has(call) &&
+      !unoffered.has(call) &&
       !running.has(call.id);
-    for (const call of take(execution.calls.inline, 1, isNext)) offered.delete(call);
+    for (const call of take(execution.calls.inline, 1, isNext)) unoffered.add(call);
   }
 
   private runCall(claim: Schemas["Claim"]): void {
-    const { pending, cancelled } = this.execution.calls;
+    const { pending, running, cancelled } = this.execution.calls;
     const call = pending.get(claim.step);
     if (!call || this.running.has(call.id)) return;
     const { id, fingerprint, hint, spec, isRecorded } = call;
@@ -710,6 +731,7 @@ export class Driver implements Runner {
     const isSpare = this.running.size - this.spares >= OWN_SLOTS;
     if (isSpare) this.spares++;
     this.running.add(id);
+    running.add(call);
     this.refusedSuspensions = 0;
     const run = () => this.host.runCall(claim, this.handlerOf(call), isSpare);
     const runAsStep = () => runOutsideTask(() => runOutsideScope(run));
@@ -718,7 +740,8 @@ export class Driver implements Runner {
       spec.recording?.onAttemptEnded();
       spec.onAttemptEnded?.();
       this.running.delete(id);
-      this.offered.delete(call);
+      running.delete(call);
+      this.unoffered.add(call);
       if (isSpare) this.spares--;
       if (spec.step.concurrency != null || spec.step.workspace) this.offerNext(call);
       // Only the journal says whether an operator removed the fingerprint of an older call.
