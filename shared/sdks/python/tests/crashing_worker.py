@@ -33,8 +33,10 @@ def work(app: Any, fatal: int, queues: list[str]) -> None:
             return send(self, kind, body, timeout, reply)
         send(self, kind, boundary(body), timeout, lambda response: reply(boundary(response)))
 
-    async def record_effect(self: RunningAttempt, body: Any, *segments: str) -> Any:
-        return boundary(await post(self, boundary(body), *segments))
+    async def record_effect(self: RunningAttempt, kind: str, body: Any, effect: Any = None) -> Any:
+        if kind in ("reserve", "headroom"):
+            return await post(self, kind, body)
+        return boundary(await post(self, kind, boundary(body), effect))
 
     def log_run(self: Invocation) -> Any:
         with open(os.environ["STEP_LEDGER"], "a") as ledger:

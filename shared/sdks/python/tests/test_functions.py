@@ -15,7 +15,7 @@ import standfast as sf
 from function_harness import FunctionTest
 from harness import PATIENCE_SECONDS, Proxy, run_worker, until
 from standfast import sync
-from standfast._worker.socket import Socket
+from standfast._transport.socket import Socket
 from standfast.testing import replay
 
 TEMPLATE = "${{ secrets.KEY }}"

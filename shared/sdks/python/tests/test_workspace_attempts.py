@@ -110,7 +110,7 @@ class Attempts(FunctionTest):
         self.assertTrue(restoring.wait(PATIENCE_SECONDS))
         handle.cancel()
         self.assertEqual(self.client.wait(handle.id)["state"], "cancelled")
-        self.assertEqual((self.runs, proxy.count(b"/effects")), ([], 0))
+        self.assertEqual((self.runs, list(self.client.effects(handle.id))), ([], []))
         self.finish(self.client.start(push, queue=self.queue, workspace=True))
 
 

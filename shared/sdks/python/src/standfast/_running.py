@@ -11,16 +11,17 @@ import contextlib
 import functools
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from fractions import Fraction
 from typing import Any
 
 from ._codec import dumps
 from ._handlers import Handler
 from ._machine import AttemptMachine, Settings
-from ._transport.loops import TaskSet
-from ._transport.retries import backoff
+from ._transport.loops import TaskSet, settle
+from ._transport.retries import backoff, is_transient
 from ._transport.session import RESPONSE_SECONDS, Call, path
+from ._transport.socket import Reply, Socket
 from ._worker.chunks import ChunkWriter
 from ._worker.declared_effect import HANDLER_EFFECT, DeclaredEffect, needs_intent
 from ._worker.effects import LIMITS, EffectExchange
@@ -29,7 +30,6 @@ from ._worker.invocation import Invocation
 from ._worker.link import Link
 from ._worker.logs import LogWriter
 from ._worker.outcomes import completion_of, failed, is_fenced, means_not_sent, report_answer
-from ._worker.socket import Reply
 from ._worker.state import AttemptState, Headroom, Perform, Returned
 from ._workspace import Workspace
 from .errors import ApiError, AttemptEnded, LimitReached, Permanent, StandfastError
@@ -45,7 +45,7 @@ CONTROL_SECONDS = 25
 """The duration of one such poll."""
 
 SOCKET_BYTES_MAX = 4 << 20
-"""A larger completion goes over HTTP, so it does not delay other attempts' heartbeats."""
+"""A larger request goes over HTTP, so it does not delay other attempts' heartbeats."""
 
 STILL_RUNNING = "StillRunning: the handler has not returned"
 """With this `cause`, the server refuses `not_happened` until the worker reports again."""
@@ -380,16 +380,29 @@ class RunningAttempt(AttemptState):
     def _path(self, *segments: str) -> str:
         return path("claims", self.claim["task"], self.claim["step"], *segments)
 
+    def _route(self, kind: str, effect: str | None = None) -> str:
+        """Returns the HTTP path that a type of message stands for."""
+        if kind == "intent" and effect is not None:
+            return self._path("effects", effect)
+        return self._path(*(() if effect is None else ("effects", effect)), kind.replace("_", "-"))
+
+    def _envelope(self, kind: str, effect: str | None = None) -> Json:
+        envelope = {"type": kind, "task": self.claim["task"], "step": self.claim["step"]}
+        return envelope if effect is None else {**envelope, "name": effect}
+
+    def _socket_for(self, content: bytes) -> Socket | None:
+        return None if self._prefers_http or len(content) > SOCKET_BYTES_MAX else self._link.socket
+
     def _request(self, kind: str, body: Json, timeout: float, reply: Reply) -> None:
         """Sends a request once, over the socket if possible."""
-        content, socket = dumps({**self._holder, **body}), self._link.socket
-        if socket and not self._prefers_http and len(content) <= SOCKET_BYTES_MAX:
-            envelope = {"type": kind, "task": self.claim["task"], "step": self.claim["step"]}
+        content = dumps({**self._holder, **body})
+        if socket := self._socket_for(content):
+            envelope = self._envelope(kind)
             if kind in ("complete", "hand_back") and self._release_slot(credited=True):
                 envelope["release"] = True
             socket.request(envelope, content, timeout, reply)
         else:
-            call = Call("POST", self._path(kind.replace("_", "-")), content, timeout=timeout)
+            call = Call("POST", self._route(kind), content, timeout=timeout)
             self._tasks.spawn(self._request_over_http(call, reply))
 
     async def _request_over_http(self, call: Call, reply: Reply) -> None:
@@ -427,12 +440,21 @@ class RunningAttempt(AttemptState):
     async def _advance(self, exchange: EffectExchange, action: Json) -> None:
         self.handle({**await exchange.execute(action), "effect": action["effect"]})
 
-    async def _post(self, body: Json, *segments: str) -> Any:
-        call = Call("POST", self._path(*segments), dumps({**self._holder, **body}))
+    async def _post(self, kind: str, body: Json, effect: str | None = None) -> Any:
+        """Like `_request`, for a caller that waits even if the attempt ends."""
+        content = dumps({**self._holder, **body})
         try:
+            if socket := self._socket_for(content):
+                response = self.mailbox.loop.create_future()
+                reply = functools.partial(settle, response)
+                socket.request(self._envelope(kind, effect), content, RESPONSE_SECONDS, reply)
+                return await response
+            call = Call("POST", self._route(kind, effect), content)
             return await self._link.session.request(call)
-        except ApiError as error:
-            await asyncio.sleep(error.retry_after or 0)
+        except StandfastError as error:
+            self._prefers_http |= is_transient(error)
+            if isinstance(error, ApiError) and error.retry_after:
+                await asyncio.sleep(error.retry_after)
             raise
 
     def holds_claim(self) -> bool:
@@ -458,24 +480,33 @@ class RunningAttempt(AttemptState):
         self._chunks.append(chunk)
 
     async def source(self, name: str, version: str) -> None:
+        call = Call.post(self._path("sources"), {**self._holder, "name": name, "version": version})
         try:
-            await self._ask_lease("sources", {"name": name, "version": version})
+            await self._ask_lease(self._link.session.send(call))
         except ApiError as error:
             if error.status == 422:
                 raise Permanent(f"invalid data source: {error}") from None
             raise
 
     async def reserve(self, more: dict[str, Fraction]) -> None:
-        await self._ask_lease("reserve", {"cost": self.costs.total(more)})
+        await self._ask_lease(self._reserve("reserve", more))
 
     async def headroom(self, more: dict[str, Fraction]) -> Headroom:
-        room = await self._ask_lease("headroom", {"cost": self.costs.total(more)})
+        room = await self._ask_lease(self._reserve("headroom", more))
         return Headroom(room["reserved_micros"], room["unspent_micros"])
 
-    async def _ask_lease(self, route: str, body: Json) -> Any:
-        call = Call.post(self._path(route), {**self._holder, **body})
+    async def _reserve(self, kind: str, more: dict[str, Fraction]) -> Any:
+        body = {"cost": self.costs.total(more)}
         try:
-            response = await self._link.session.send(call)
+            return await self._post(kind, body)
+        except StandfastError as error:
+            if not is_transient(error):
+                raise
+        return await self._link.session.send(Call.post(self._route(kind), {**self._holder, **body}))
+
+    async def _ask_lease(self, request: Awaitable[Any]) -> Any:
+        try:
+            response = await request
         except ApiError as error:
             if error.type == "limit_reached":
                 raise LimitReached(error.detail) from None

@@ -88,9 +88,10 @@ class RunningFunction(RunningAttempt):
             self.mailbox.post(lambda: self._tasks.spawn(self._request_wake()))
 
     async def _request_wake(self) -> None:
+        self._prefers_http = True  # The socket's session has forgotten the attempt.
         for delay in itertools.islice(backoff(), WAKE_TRIES):
             try:
-                await self._post({"from": 0, "wake": True}, "sync")
+                await self._post("sync", {"from": 0, "wake": True})
                 return
             except StandfastError as error:
                 if report_answer(error) != "unreachable":  # It is awake already.

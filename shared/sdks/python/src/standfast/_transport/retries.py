@@ -46,9 +46,9 @@ def is_transient(error: Exception) -> bool:
     return isinstance(error, Unreachable) and not isinstance(error, Misconfigured)
 
 
-def backoff(longest: float = 5.0) -> Iterator[float]:
+def backoff(longest: float = 5.0, *, first: float = 0.1) -> Iterator[float]:
     """Yields exponentially growing delays with jitter, in seconds."""
-    delay = 0.1
+    delay = first
     while True:
         yield delay * random.uniform(0.75, 1)
         delay = min(delay * 2, longest)

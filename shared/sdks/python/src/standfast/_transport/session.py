@@ -38,6 +38,9 @@ RESPONSE_SECONDS = 30.0
 PROBE_SECONDS = 5.0
 """How long a local server may take to respond to a health check."""
 
+UPGRADE_SECONDS = 10.0
+"""How long the WebSocket handshake may take."""
+
 UPLOAD_BYTES_PER_SECOND_MIN = 16 << 10
 """A slower upload is aborted and retried."""
 
@@ -101,7 +104,9 @@ class Session:
         self._confirmed: Endpoint | None = None
         is_secure = target.address is not None and target.address.url.startswith("https:")
         connector = aiohttp.TCPConnector(limit=0, ssl=_tls_context() if is_secure else True)
-        self._http = aiohttp.ClientSession(connector=connector)
+        # Only a handshake has no timeout of its own. `asyncio.wait_for` could lose a cancellation.
+        timeout = aiohttp.ClientTimeout(UPGRADE_SECONDS)
+        self._http = aiohttp.ClientSession(connector=connector, timeout=timeout)
 
     async def close(self) -> None:
         await self._http.close()
@@ -150,9 +155,11 @@ class Session:
             async with contextlib.aclosing(_lines(response)) as lines:
                 yield response, lines
 
-    async def upgrade(self, path: str) -> aiohttp.ClientWebSocketResponse:
+    async def upgrade(
+        self, path: str, endpoint: Endpoint | None = None
+    ) -> aiohttp.ClientWebSocketResponse:
         """Opens a WebSocket."""
-        endpoint = self._endpoint or await self._locate()
+        endpoint = endpoint or self._endpoint or await self._locate()
         try:
             return await self._http.ws_connect(
                 URL(endpoint.url + path, encoded=True),
@@ -160,6 +167,8 @@ class Session:
                 proxy=self._proxy,
                 max_msg_size=FRAME_BYTES_MAX + 1,
             )
+        except asyncio.TimeoutError:
+            raise Unreachable("the handshake timed out") from None
         except NETWORK_ERRORS as error:
             raise self._unreachable(endpoint, error) from None
 
@@ -250,9 +259,13 @@ class Session:
             return self._foreign(response)
         if not error.type.isidentifier():
             return self._foreign(response)
+        return await self._interpret(endpoint, error)
+
+    async def _interpret(self, endpoint: Endpoint, error: ApiError) -> StandfastError:
+        """Returns the error to raise for a problem that Standfast has reported."""
         if error.type == "protocol_mismatch":
             return protocol.ProtocolMismatch(error.detail)
-        if response.status == 401 and self._target.folder:
+        if error.status == 401 and self._target.folder:
             self._endpoint = None
             if await self._locate() != endpoint:
                 return NotConnected("the local server has restarted")

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
 from .._codec import Stored
 from .._transport.loops import settle
 from ..errors import IncompleteReceipt, NotSent, Permanent
 from ..types import Json
-from .effects import EffectExchange
+from .effects import EffectExchange, Post
 from .outcomes import completion_of, failed, means_not_sent
 from .state import AttemptState, Returned
 
@@ -35,7 +35,7 @@ class DeclaredEffect:
     def __init__(
         self,
         state: AttemptState,
-        post: Callable[..., Awaitable[Any]],
+        post: Post,
         start: Callable[[], None],
         done: Callable[[Json], None],
     ) -> None:

@@ -17,6 +17,9 @@ from .state import Perform, Returned
 LIMITS = {"window_ms": 10_000, "request_timeout_ms": 60_000}
 """How soon after its intent an effect must be sent, and how long sending may take."""
 
+Post = Callable[[str, Json, str], Awaitable[Any]]
+"""Sends a request once, given its type, its body and the name of its effect."""
+
 _NOT_LANDED = {"not_sent": "not_sent", "refused": "refused", "not_happened": "checked"}
 
 
@@ -28,7 +31,7 @@ class EffectExchange:
         name: str,
         intent: Json,
         perform: Perform,
-        post: Callable[..., Awaitable[Any]],
+        post: Post,
         timeout: float | None = LIMITS["request_timeout_ms"] / 1000,
     ) -> None:
         self.result: asyncio.Future[Returned] = asyncio.get_running_loop().create_future()
@@ -64,7 +67,7 @@ class EffectExchange:
 
     async def _intend(self) -> str:
         try:
-            response = await self._post({**LIMITS, **self._intent}, "effects", self._name)
+            response = await self._post("intent", {**LIMITS, **self._intent}, self._name)
         except StandfastError as error:
             answer = report_answer(error)
             if answer in ("fenced", "unreachable"):
@@ -101,7 +104,7 @@ class EffectExchange:
             if fact == "confirmed":
                 await self._confirm()
             else:
-                await self._post({"how": _NOT_LANDED[fact]}, "effects", self._name, "not-landed")
+                await self._post("not_landed", {"how": _NOT_LANDED[fact]}, self._name)
         except StandfastError as error:
             answer = report_answer(error)
             if answer != "unreachable" and self._returned.error is None:
@@ -120,9 +123,9 @@ class EffectExchange:
             self._returned.error = CodecError(f"{incomplete}: {error}")
             receipt = salvage(self._returned.value)
         try:
-            await self._post({"receipt": receipt}, "effects", self._name, "receipt")
+            await self._post("receipt", {"receipt": receipt}, self._name)
         except ApiError as error:
             if error.passes or error.status not in (400, 413, 422):
                 raise
             self._returned.error = Permanent(f"{incomplete}: {error}")
-            await self._post({"receipt": None}, "effects", self._name, "receipt")
+            await self._post("receipt", {"receipt": None}, self._name)

@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 from .._transport.loops import Mailbox
 from .._transport.session import Session
+from .._transport.socket import Socket
 from .._workspace import Workspaces
 from .invocation import Executor
 from .slots import Slots
-from .socket import Socket
 
 LISTENERS_MAX = 256
 """How many attempts of an automatic worker poll for their cancellation without a WebSocket.

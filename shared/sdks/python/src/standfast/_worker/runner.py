@@ -20,18 +20,16 @@ from .._running import RunningAttempt
 from .._transport.loops import TaskSet
 from .._transport.retries import backoff, is_transient
 from .._transport.session import RESPONSE_SECONDS, Call, path
+from .._transport.socket import Socket
 from ..errors import StandfastError, Unreachable
 from ..types import Json
 from .link import Link
 from .load import LoadMonitor
 from .schedules import DeclaredApp
-from .socket import Socket, now_ms
+from .socket import WorkerSocket, now_ms
 
 CLAIM_SECONDS = 20
 """The duration of one long poll for a claim."""
-
-UPGRADE_SECONDS = 10.0
-"""How long the WebSocket handshake may take."""
 
 POLLING_SECONDS = (2.0, 300.0)
 """The first and the longest period of polling before the WebSocket is tried again."""
@@ -194,18 +192,16 @@ class Runner:
     async def _connect(self) -> StandfastError | None:
         """Works over one connection until it ends. Returns the error if it never opened."""
         try:
-            upgrade = self._link.session.upgrade(path("workers", "connect"))
-            socket = Socket(await asyncio.wait_for(upgrade, UPGRADE_SECONDS))
-        except asyncio.TimeoutError:
-            return Unreachable("the handshake timed out")
+            websocket = await self._link.session.upgrade(path("workers", "connect"))
         except Unreachable as error:
             return error
+        socket = WorkerSocket(websocket, self._receive)
         body: Json = self._announcement() | {"concurrency": self._link.slots.maximum}
         self._offered = len(body["handlers"])
         held = [{"task": t, "step": s, "attempt": number} for t, s, number in self._attempts]
         socket.send({"type": "hello", "body": body, "attempts": held, "clock_ms": int(now_ms())})
         try:
-            await socket.run(lambda message: self._receive(socket, message))
+            await socket.run()
         except StandfastError as error:
             if not is_transient(error):
                 raise
