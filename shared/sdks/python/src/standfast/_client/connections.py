@@ -15,6 +15,7 @@ from .._worker.handoffs import owner
 from .._worker.state import AttemptState
 from ..errors import UsageError
 from .results import Results
+from .socket import ClientSession
 from .submissions import Submissions
 
 REQUESTS_MAX = 64
@@ -99,7 +100,7 @@ class Connections:
             for other in list(self._by_loop):
                 if other.is_closed():
                     self._by_loop.pop(other, None)
-            connection = Connection(Session(self.target, self._patience))
+            connection = Connection(ClientSession(self.target, self._patience))
             lifetime = _lifetime(connection)
             self._by_loop[loop] = connection, lifetime
             await anext(lifetime)
