@@ -29,7 +29,7 @@ class Bases(unittest.TestCase):
 
 class Collections(unittest.TestCase):
     def test_the_threshold_follows_the_load_unless_there_is_a_host(self) -> None:
-        for owns_process, expected in ((True, [(700, 10, 11), (700, 10, 9)]), (False, [])):
+        for owns_process, expected in ((True, [(1950, 10, 3), (700, 10, 10)]), (False, [])):
             monitor = LoadMonitor(mock.Mock(owns_process=owns_process))
             with mock.patch("standfast._worker.load.gc") as collector:
                 collector.get_threshold.return_value = 700, 10, 10

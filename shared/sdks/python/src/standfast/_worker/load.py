@@ -27,6 +27,9 @@ ATTEMPTS_PER_COLLECTION = 25
 A full collection scans all running tasks, so its interval has to grow with their number.
 """
 
+YOUNG_OBJECTS_PER_ATTEMPT = 50
+"""Each attempt postpones a young collection by this many objects, so that most calls end first."""
+
 
 class LoadMonitor:
     """Runs on the worker's own event loop."""
@@ -37,6 +40,8 @@ class LoadMonitor:
         self._attempts = 0
         self._peak = self._blocking_functions = 0
         self._has_work = asyncio.Event()
+        #: The program's own thresholds, which apply below `ATTEMPTS_PER_COLLECTION`.
+        self._thresholds = gc.get_threshold()
 
     def started(self, handler: Handler) -> None:
         self._attempts += 1
@@ -51,9 +56,16 @@ class LoadMonitor:
         self._blocking_functions -= _is_blocking_function(handler)
 
     def _postpone_collections(self, change: int) -> None:
-        if self._link.owns_process and self._attempts % ATTEMPTS_PER_COLLECTION == 0:
-            young, middle, old = gc.get_threshold()
-            gc.set_threshold(young, middle, max(old + change, 0))
+        if not self._link.owns_process or self._attempts % ATTEMPTS_PER_COLLECTION:
+            return
+        level = self._attempts // ATTEMPTS_PER_COLLECTION + min(change, 0)
+        if (level, change) == (1, 1):
+            self._thresholds = gc.get_threshold()
+        young, middle, old = self._thresholds
+        if young:  # Zero disables the collector.
+            raised = young + level * ATTEMPTS_PER_COLLECTION * YOUNG_OBJECTS_PER_ATTEMPT
+            # The old threshold counts younger collections, which have become rarer.
+            gc.set_threshold(raised, middle, (old + level) * young // raised)
 
     async def run(self) -> None:
         """Adjusts the limit until it is cancelled."""
