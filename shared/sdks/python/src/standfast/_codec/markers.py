@@ -98,6 +98,6 @@ def has_markers(data: Any) -> bool:
     if not isinstance(data, (dict, list)):
         return False
     try:
-        return _MARSHALLED in marshal.dumps(data, 2)
+        return _MARSHALLED in marshal.dumps(dict(data) if isinstance(data, dict) else data, 2)
     except ValueError:  # It has an instance of a subclass.
         return f'"{MARKER}"' in json.dumps(data)

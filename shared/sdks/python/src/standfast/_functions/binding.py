@@ -14,6 +14,8 @@ import itertools
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
+from typing_extensions import Self
+
 from .._handlers import _closure, _innermost
 from ..errors import Permanent, UsageError
 from ..middleware import INJECTED
@@ -83,6 +85,12 @@ class DefinedStep(StepHandler):
                 p.replace(default=INJECTED) if p.name in self._required else p for p in parameters
             ]
         super()._bind(parameters)
+
+    def __copy__(self) -> Self:
+        """Each call makes a copy, and the default takes several times as long."""
+        other = object.__new__(type(self))
+        other.__dict__ = self.__dict__.copy()
+        return other
 
     def check_parameters(self, option: str, names: Iterable[str]) -> None:
         known = self.signature.parameters

@@ -73,8 +73,8 @@ class Delivery:
             return
         if own_kind(id):
             return await self._deliver_own(entry)
-        record = Record.of(id, entry)
-        if not (call := code.calls.get(id)) and (call := code.replay.find(record)):
+        call, fingerprint = code.calls.get(id), entry.get("fingerprint")
+        if not call and (call := code.replay.find(record := Record.of(id, entry))):
             code.match(record, call)
         is_early = not call or (entry["status"] == "cancelled" and not call.is_cancelled)
         if is_early and not code.is_frozen and (offers := code.signals.offers()):
@@ -86,11 +86,11 @@ class Delivery:
         cleanup = code.cleanup
         if cleanup and not cleanup.has_begun and (is_early if call else cleanup.ended):
             code.next_entry()  # The task's end cancelled the call, or the code has ended earlier.
-        elif not record.fingerprint or (call and call.fingerprint == record.fingerprint):
+        elif not fingerprint or (call and call.fingerprint == fingerprint):
             code.deliver()
             self._pacing.progressed()
         else:
-            if not call and (call := code.replay.find_changed(record)):
+            if not call and (call := code.replay.find_changed(record := Record.of(id, entry))):
                 code.match(record, call)
             if not call or not code.replay.changes.accept(entry, call):
                 if error := code.unexpected_error():

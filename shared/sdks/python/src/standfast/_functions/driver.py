@@ -7,7 +7,7 @@ import contextlib
 import itertools
 import secrets
 import time
-from collections import Counter, deque
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol
 
@@ -93,7 +93,7 @@ class Driver:
         self._restarts = 0
         self._use(self._new_code())
         self._running: set[str] = set()
-        self._ended: deque[tuple[str, Json]] = deque()
+        self._ended: list[tuple[str, Json]] = []
         #: Inline and local calls that the server has declined to start since the last poll.
         self._declined: set[str] = set()
         self._is_behind = False
@@ -283,7 +283,7 @@ class Driver:
             await self._report_discarded()
         elif batch := self._batch():
             await self._send(batch)
-        elif code.inline and (local := self._startable_inline()):
+        elif local := self._startable_inline():
             # A tool's context may have changed while it waited for its approval.
             if tools := [call.message() for id in local if (call := code.inline[id]).refresh]:
                 await self._sync({"calls": tools})
@@ -323,8 +323,9 @@ class Driver:
     def _collect(self) -> None:
         """Turns the completions of local calls into entries, which saves a request."""
         code = self.code
-        while self._ended:
-            id, response = self._ended.popleft()
+        # The responses to one commit arrive in any order.
+        ended, self._ended = sorted(self._ended, key=lambda it: it[1].get("position", 0)), []
+        for id, response in ended:
             self._running.discard(id)
             self._declined.discard(id)
             if id not in code.open:
@@ -490,6 +491,8 @@ class Driver:
             code.events.starts.attach(call)
 
     def _startable_inline(self) -> Local:
+        if self.code.inline.keys() <= self._running:
+            return {}
         ready = (
             (call, handler)
             for id, call in self.code.inline.items()
@@ -500,19 +503,23 @@ class Driver:
 
     def _admit(self, ready: Iterable[tuple[Call, Handler]]) -> Local:
         """Each depth has its own limit: running nodes may wait for a lock that a caller holds."""
-        calls, has_depths = self.code.calls, self.code.waits.has(Wait.UNFINISHED)
-        used = Counter(calls[id].depth if id in calls else 0 for id in self._running)
+        calls = self.code.calls
+        used: dict[int, int] = defaultdict(int)
+        for id in self._running:
+            used[calls[id].depth if id in calls else 0] += 1
         local: dict[str, tuple[Handler, Any]] = {}
         spare = self._host.free_slots
         for call, handler in ready:
             has_room = used[call.depth] < LOCAL_CALLS_MAX
-            if len(local) == BATCH_CALLS_MAX or not (has_room or has_depths or spare > 0):
+            may_fit = has_room or spare > 0 or self.code.waits.has(Wait.UNFINISHED)
+            if len(local) == BATCH_CALLS_MAX or not may_fit:
                 break
             if not (has_room or (call.local and spare > 0)):
                 continue
-            others = (calls[id] for id in itertools.chain(self._running, local) if id in calls)
-            if call.excludes and any(map(call.excludes, others)):
-                continue
+            if call.excludes:
+                others = (calls[id] for id in itertools.chain(self._running, local) if id in calls)
+                if any(map(call.excludes, others)):
+                    continue
             used[call.depth] += 1
             spare -= not has_room
             local[call.id] = handler, call.step.get("args")

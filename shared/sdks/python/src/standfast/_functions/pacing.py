@@ -6,6 +6,7 @@ This affects when a function is suspended or reported as changed, never which re
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 import random
 from typing import TYPE_CHECKING
@@ -47,9 +48,13 @@ class Pacing:
     def __init__(self, code: Execution, host: Host, restarts: int) -> None:
         self.code, self._host = code, host
         self.skips_time: bool = getattr(host, "skips_time", False)
-        #: How long a replay waits for a shared lock before it starts again.
-        self._restart_seconds = LOCK_SECONDS * (2 + _random.random()) * 2**restarts
+        self._restarts = restarts
         self.progressed()
+
+    @functools.cached_property
+    def _restart_seconds(self) -> float:
+        """How long a replay waits for a shared lock before it starts again."""
+        return LOCK_SECONDS * (2 + _random.random()) * 2.0**self._restarts
 
     def quiet_seconds(self) -> float:
         return self.code.loop.time() - self._progressed_at

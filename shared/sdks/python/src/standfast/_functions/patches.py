@@ -55,7 +55,7 @@ def best_patch(bases: Iterable[Base], state: Base | None, args: Json, size: int)
 
     def consider(base: Base, found: Json) -> None:
         nonlocal best, least
-        if found.get("copies") and (remaining := len(dumps(found["value"]))) < least:
+        if found.get("copies") and (remaining := len(exact_bytes(found["value"]))) < least:
             best, least = {"base": base.id, **found}, remaining
 
     for base in bases:
@@ -156,10 +156,17 @@ def _common_characters(old: str, new: str) -> int:
     return low
 
 
+def _size(item: Any) -> int:
+    """Returns the size of an item's JSON, or a lower bound of it that counts as large."""
+    fields = item.values() if type(item) is dict else (item,)
+    is_long = any(type(it) is str and len(it) >= SHARED_BYTES_MIN for it in fields)
+    return SHARED_BYTES_MIN if is_long else len(dumps(item))
+
+
 def _is_large(value: Any) -> bool:
     """Measures no more of an array or string than it has to."""
     if isinstance(value, list):
         size = 1
-        return any((size := size + len(dumps(item)) + 1) >= SHARED_BYTES_MIN for item in value)
+        return any((size := size + _size(item) + 1) >= SHARED_BYTES_MIN for item in value)
     sample = value[:SHARED_BYTES_MIN] if isinstance(value, str) else value
     return len(dumps(sample)) >= SHARED_BYTES_MIN
