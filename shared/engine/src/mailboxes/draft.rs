@@ -280,7 +280,7 @@ impl<'e> Draft<'e> {
         // The receiver of a signal may be in another partition.
         let order = || async {
             match mailbox.conversation() {
-                None => self.engine.order_partitions(self.timeline).await,
+                None => self.engine.confirm(self.timeline).await,
                 Some(_) => Ok(()),
             }
         };

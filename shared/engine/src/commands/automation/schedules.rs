@@ -246,7 +246,7 @@ impl Automation<'_> {
                 Err(error) => return Err(error),
             }
             crash::point("schedule.submitted");
-            self.engine.order_partitions(timeline).await?;
+            self.engine.confirm(timeline).await?;
         }
         if stored.0.as_ref() == Some(&schedule)
             || !self.write_schedule(name, &stored, Some(&schedule)).await?

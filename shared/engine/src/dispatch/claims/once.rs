@@ -63,13 +63,13 @@ impl ClaimService {
                 Verdict::Acquire(record) => {
                     engine.index_once(task, &key).await?;
                     // A failover must not lose what the verdict rests on, and keep the record.
-                    engine.order_partitions(timeline).await?;
+                    engine.confirm(timeline).await?;
                     let is_stored = engine.store_once(&key, version, Some(&record)).await?;
                     engine.confirm(timeline).await?;
                     return Ok(is_stored.then_some(Some((OncePermit { key, ticket }, turn))));
                 }
                 Verdict::Receipt { output, .. } => {
-                    engine.order_partitions(timeline).await?;
+                    engine.confirm(timeline).await?;
                     let bytes = serde_json::to_vec(&output).expect("values are JSON");
                     OnceOutcome::Complete(self.store_payload(task, output, bytes).await?)
                 }

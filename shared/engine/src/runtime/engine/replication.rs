@@ -54,14 +54,6 @@ impl Engine {
         Ok(confirmed?)
     }
 
-    /// Keeps a failover from losing earlier writes while later ones in another partition survive.
-    pub(crate) async fn order_partitions(&self, timeline: Timeline) -> Result<(), EngineError> {
-        match self.store().replication().is_some_and(|it| it.is_sharded()) {
-            true => self.confirm(timeline).await,
-            false => Ok(()),
-        }
-    }
-
     /// Confirms the outcome of an effect, so that its worker repeats it after a failover. In a long
     /// outage of the replicas it succeeds anyway, to free the worker.
     #[boxed]

@@ -202,7 +202,7 @@ impl Engine {
                 }
                 Admission::Owns(_) | Admission::Lost(_) => true,
             };
-            self.order_partitions(timeline).await?;
+            self.confirm(timeline).await?;
             Ok(is_stored.then_some(admission))
         })
         .await
