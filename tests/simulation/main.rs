@@ -249,6 +249,7 @@ fn regression_seeds_pass() {
         ("a lost payment stands for two others", guarantees::run_seed(1291)),
         ("a lost payment is ruled out by a later attempt", guarantees::once::run_seed(10)),
         ("a failover during a purge frees a `once` key", guarantees::once::run_seed(13)),
+        ("a step waits for an attempt that a restore has lost", guarantees::once::run_seed(150)),
         ("a restore revives a cancelled task", guarantees::lost_writes::run_seed(386)),
         ("a restore repeats a payment", guarantees::lost_writes::run_seed(470)),
     ];

@@ -40,7 +40,7 @@ impl<W: Worker> Feed<W> {
         slot: OwnedSemaphorePermit,
     ) {
         // A failover may have lost the claim of an attempt that is still running here.
-        if acker.is_none() && lock(&self.running).contains(&message) {
+        if acker.is_none() && self.defer_to_running(&message) {
             return;
         }
         // Listen first: a cancellation can arrive before the claim's response.
@@ -127,9 +127,12 @@ impl<W: Worker> Feed<W> {
             let cancel_notice = listener.notify.clone();
             let assignment =
                 Assignment { queue: name, claimed, requested_at, cancel_notice, chain };
-            lock(&self.running).insert(id.clone());
+            lock(&self.running).insert(id.clone(), false);
             let finished = self.worker.run(assignment).await;
-            lock(&self.running).remove(&id);
+            if lock(&self.running).remove(&id) == Some(true) {
+                let dispatcher = self.dispatcher.clone();
+                self.tasks.spawn(async move { Box::pin(dispatcher.refer(&id, None)).await });
+            }
             queue.attempts_ended.fetch_add(1, Ordering::Relaxed);
             if let Some(acker) = acker.take_if(|_| finished.ack) {
                 self.tasks.spawn(acknowledge(acker));

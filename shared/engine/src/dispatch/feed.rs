@@ -1,6 +1,6 @@
 //! Supplies one worker with steps from its queues, up to its free slots.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,7 +48,8 @@ pub struct Feed<W> {
     pub(super) settings: FeedSettings,
     /// Attempts, and the acknowledgements that follow them.
     pub(super) tasks: TaskTracker,
-    pub(super) running: Mutex<BTreeSet<StepMessage>>,
+    /// The running attempts, and whether another message has arrived for each.
+    pub(super) running: Mutex<BTreeMap<StepMessage, bool>>,
     queues: Mutex<BTreeMap<Queue, JoinHandle<Subscriptions>>>,
     /// Cancelled subscriptions, which stay open for the acknowledgements of running attempts.
     cancelled: Mutex<Subscriptions>,
@@ -234,12 +235,18 @@ impl<W: Worker> Feed<W> {
             self.tasks.spawn(acker.dead_letter());
             return None;
         };
-        if lock(&self.running).contains(&message) {
+        if self.defer_to_running(&message) {
             gauges.unneeded.add("runs_here");
             self.tasks.spawn(acker.ack());
             return None;
         }
         Some(Waiting { message, acker, checks: 0 })
+    }
+
+    /// Returns true if a message's attempt is running here. The step is then offered again when
+    /// that ends, because a store that has lost the claim may be waiting for a new one.
+    pub(super) fn defer_to_running(&self, message: &StepMessage) -> bool {
+        lock(&self.running).get_mut(message).map(|has_message| *has_message = true).is_some()
     }
 
     /// Offers prefetched steps to other workers if no slot has become free for a whole interval.
