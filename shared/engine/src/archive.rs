@@ -30,6 +30,7 @@ use standfast_domain::state::record::{Key, Record};
 pub(crate) use self::format::MARKER;
 pub(crate) use self::store::ArchivingStore;
 pub use self::transfer::{ArchiveOutcome, FinishedTask, QUEUE, TaskLocation, Tier};
+pub(crate) use self::writes::add_guards;
 use crate::{Engine, EngineError};
 
 /// A task with more steps is too large to compress, so it is not even read.

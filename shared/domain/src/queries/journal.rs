@@ -4,7 +4,7 @@ use crate::error::DecideError;
 use crate::ids::{Build, StepId};
 use crate::state::outcome::FailureClass;
 use crate::state::record::TurnCall;
-use crate::state::record::{Key, LastFailure, Payload, SkipReason, StepStatus};
+use crate::state::record::{JOURNAL_CHUNK, Key, LastFailure, Payload, SkipReason, StepStatus};
 use crate::state::view::View;
 use crate::time::Time;
 
@@ -41,6 +41,20 @@ pub enum CallError {
     Skipped,
     /// Its function cancelled it.
     Cancelled,
+}
+
+/// Returns the keys of the records that [`page`] reads from a position, as far as a view shows.
+pub fn page_keys(view: &View, function: &StepId, from: u32) -> Vec<Key> {
+    let to = from.saturating_add(PAGE_ENTRIES_MAX);
+    let calls = view.journal(function, from..to).unwrap_or_default();
+    let chunks = from / JOURNAL_CHUNK..(from + calls.len() as u32).div_ceil(JOURNAL_CHUNK);
+    let chunks = chunks.filter(|_| !calls.is_empty());
+    let mut keys = Vec::from_iter(chunks.map(|chunk| Key::Journal(function.clone(), chunk)));
+    for call in calls {
+        keys.extend([Key::Definition(call.clone()), Key::Step(call.clone())]);
+        keys.extend(view.step(call).map(|state| Key::Output(call.clone(), state.round)));
+    }
+    keys
 }
 
 /// Returns the next entries between two positions. Timers have no output.

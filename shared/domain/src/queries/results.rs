@@ -70,6 +70,22 @@ impl TaskError {
     }
 }
 
+/// The name that the SDKs give the only step of a handler call.
+const SINGLE_STEP: &str = "main";
+
+/// Returns the keys of all records that the result of a single handler call depends on.
+pub fn result_keys() -> [Key; 6] {
+    let step = StepId::new(SINGLE_STEP).expect("`main` is a valid step ID");
+    [
+        Key::Header,
+        Key::Gate,
+        Key::Meta,
+        Key::Order(0),
+        Key::Step(step.clone()),
+        Key::Output(step, 1),
+    ]
+}
+
 /// Returns false if the task's status is certainly [`ResultStatus::Pending`].
 pub fn may_have_result(header: &Header) -> bool {
     match header.phase {

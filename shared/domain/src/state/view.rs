@@ -4,6 +4,7 @@
 mod ancestors;
 mod attempt;
 mod cancellations;
+mod changes;
 mod effect_labels;
 mod follow_up;
 mod functions;
@@ -20,7 +21,7 @@ mod undo;
 pub(crate) use self::undo::finishes_before_undo;
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::commit::CommitId;
@@ -191,9 +192,9 @@ impl View {
             && (self.task_missing || (self.complete && !key.is_self_guarded()))
     }
 
-    /// Iterates over the keys of all loaded records.
-    pub fn known(&self) -> impl Iterator<Item = Key> {
-        self.slots.keys()
+    /// Returns the keys of all loaded records.
+    pub fn known(&self) -> BTreeSet<Key> {
+        self.slots.keys().collect()
     }
 
     /// Returns the version of a loaded record.
@@ -517,68 +518,6 @@ impl View {
         let mut state = self.step(step)?.into_owned();
         edit(&mut state);
         self.put(Key::Step(step.clone()), Some(Record::Step(state)))
-    }
-
-    /// Iterates over the changes as (key, old record, new record). They are sorted by key after
-    /// [`Self::drop_unchanged`], and otherwise in order of change.
-    pub fn changes(&self) -> impl Iterator<Item = (&Key, Option<&Record>, Option<&Record>)> {
-        self.changed.iter().map(|(key, before)| {
-            let now = self.slots.get(key).and_then(|slot| slot.record.as_deref());
-            (key, before.as_deref(), now)
-        })
-    }
-
-    /// Drops the changes that left a record equal to its old value, and sorts the rest by key.
-    pub fn drop_unchanged(&mut self) {
-        if std::mem::replace(&mut self.changes_pruned, true) {
-            return;
-        }
-        let slots = &mut self.slots;
-        self.changed.retain(|(key, before)| {
-            let Some(slot) = slots.get_mut(key) else { return before.is_some() };
-            slot.changed = match (before, &slot.record) {
-                (Some(before), Some(now)) => !Arc::ptr_eq(before, now) && before != now,
-                (before, now) => before.is_some() || now.is_some(),
-            };
-            slot.changed
-        });
-        self.changed.sort_by(|(one, _), (other, _)| one.cmp(other));
-    }
-
-    /// True if the batch may have changed a record.
-    pub fn has_changed(&self, key: &Key) -> bool {
-        self.slots.get(key).is_some_and(|slot| slot.changed)
-    }
-
-    /// Counts the records that have changed.
-    pub fn changes_len(&self) -> usize {
-        self.changed.len()
-    }
-
-    /// Ends a batch whose commit was applied. The changed records get `id` as their version.
-    pub fn commit_applied(&mut self, id: CommitId) {
-        self.drop_unchanged();
-        for (key, _) in self.changed.drain(..) {
-            if let Some(slot) = self.slots.get_mut(&key) {
-                slot.changed = false;
-                slot.version = slot.record.is_some().then_some(id);
-            }
-        }
-        self.complete |= self.task_missing && self.slots.contains(&Key::Header);
-        self.task_missing = false;
-        self.undo.clear();
-        self.savepoints += 1;
-        self.follow_ups.clear();
-    }
-
-    /// Ends a batch whose commit was rejected. Reverts its changes and evicts all mutable records.
-    pub fn commit_refused(&mut self) {
-        while let Some((key, slot)) = self.undo.pop() {
-            self.restore(key, slot);
-        }
-        self.changed.clear();
-        self.follow_ups.clear();
-        self.forget_mutable();
     }
 }
 

@@ -1,5 +1,7 @@
 //! Guards commits against frozen and archived tasks, and makes those tasks writable again.
 
+use std::borrow::Cow;
+
 use standfast_domain::commit::{Commit, CommitResult, Guard, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::record::Key;
@@ -17,10 +19,11 @@ impl ArchivingStore {
         &self,
         commits: &[Commit],
     ) -> Result<(Time, Vec<CommitResult>), StoreError> {
-        if commits.iter().all(|commit| guarded_tasks(commit).is_empty()) {
-            return self.store.commit(commits).await;
-        }
-        let guarded: Vec<Commit> = commits.iter().map(with_guards).collect();
+        let guarded: Cow<'_, [Commit]> =
+            match commits.iter().all(|commit| missing_guards(commit).is_empty()) {
+                true => Cow::Borrowed(commits),
+                false => commits.iter().map(with_guards).collect(),
+            };
         let (now, mut results) = self.store.commit(&guarded).await?;
         if results.iter().any(|result| !result.applied) {
             Box::pin(self.repeat_blocked(commits, &mut results)).await?;
@@ -127,13 +130,28 @@ fn blocking_tasks(commit: &Commit) -> Vec<&TaskId> {
     tasks
 }
 
+/// Returns the guards on markers that a commit needs and does not have yet.
+fn missing_guards(commit: &Commit) -> Vec<Guard> {
+    let other = |task: &TaskId| !matches!(&commit.scope, Scope::Task(own) if own == task);
+    let tasks = guarded_tasks(commit).into_iter().map(|task| Some(task).filter(|it| other(it)));
+    let lacks = |task: &Option<&TaskId>| {
+        !commit.guards.iter().any(|it| it.field == MARKER && it.task.as_ref() == *task)
+    };
+    tasks
+        .filter(lacks)
+        .map(|task| Guard { task: task.cloned(), ..Guard::new(MARKER, None) })
+        .collect()
+}
+
+/// Adds the guards on markers, which saves the store a copy of the commit.
+pub(crate) fn add_guards(commit: &mut Commit) {
+    let missing = missing_guards(commit);
+    commit.guards.extend(missing);
+}
+
 fn with_guards(commit: &Commit) -> Commit {
     let mut guarded = commit.clone();
-    for task in guarded_tasks(commit) {
-        let is_own = matches!(&commit.scope, Scope::Task(own) if own == task);
-        let task = (!is_own).then(|| task.clone());
-        guarded.guards.push(Guard { task, ..Guard::new(MARKER, None) });
-    }
+    add_guards(&mut guarded);
     guarded
 }
 

@@ -22,6 +22,7 @@ use standfast_domain::state::index::{CHILDREN, parse_step_member};
 use standfast_domain::state::record::{
     ChildrenState, Definition, Gate, Header, JoinStatus, Key, Phase, Record,
 };
+use standfast_domain::state::view::View;
 
 pub use self::descendants::DescendantSummary;
 pub use self::leftovers::is_displaced;
@@ -29,6 +30,7 @@ pub use self::results::ChildResult;
 use crate::commands::children::creation::{Creation, start_children};
 use crate::commands::children::detach::stop_or_detach_children;
 use crate::ports::{IndexRange, Timeline};
+use crate::runtime::core::CommittedRecords;
 use crate::{Engine, EngineError};
 
 /// The mutable state needed to advance a step's child tasks.
@@ -38,9 +40,23 @@ struct ChildrenStep {
     children: ChildrenState,
     /// The round in which the child tasks were planned.
     round: u32,
+    /// These records, and any others that are known at the same header version.
+    view: View,
 }
 
 impl ChildrenStep {
+    /// Returns `None` unless the view has a step with child tasks.
+    fn of(view: View, step: &StepId) -> Option<Self> {
+        let (Ok(header), Ok(gate), Ok(Some(Record::Step(state)))) =
+            (view.header(), view.gate(), view.get(&Key::Step(step.clone())))
+        else {
+            return None;
+        };
+        let (header, round) = (header.clone(), state.children_round());
+        let children = state.children.as_deref()?.clone();
+        Some(Self { header, gate, children, round, view })
+    }
+
     /// Restricts a command to these child tasks, in case a rewind replaces them first.
     fn fence(&self, command: ChildrenCommand) -> ChildrenCommand {
         ChildrenCommand::InRound(self.round, Box::new(command))
@@ -65,14 +81,26 @@ impl Engine {
         &self,
         task: &TaskId,
         step: &StepId,
+        committed: Option<CommittedRecords>,
     ) -> Result<bool, EngineError> {
         let Some(mut driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
         // The input may hold a long list, so it is read once for each round.
         let (mut planned, mut creation, mut moved) = (None, None, false);
         let timeline = self.timeline().await?;
+        // Confirming this timeline says nothing about records from before a failover.
+        let committed = committed.filter(|it| it.generation == self.store().generation());
+        let mut known = committed.and_then(|it| ChildrenStep::of(it.view, step));
         loop {
-            let progress =
-                self.advance_children(task, step, timeline, &mut planned, &mut creation).await?;
+            let own = match known.take() {
+                Some(own) => Some(own),
+                None => self.read_children_step(task, step).await?,
+            };
+            let progress = match own.filter(|it| it.children.needs_work()) {
+                Some(own) => {
+                    self.advance_children(step, &own, timeline, &mut planned, &mut creation).await?
+                }
+                None => Progress::Stalled,
+            };
             moved |= progress != Progress::Stalled;
             // A child task may have ended during this pass, even if that has changed nothing.
             if progress != Progress::Partial && driver.try_finish() {
@@ -83,22 +111,20 @@ impl Engine {
 
     async fn advance_children(
         &self,
-        task: &TaskId,
         step: &StepId,
+        own: &ChildrenStep,
         timeline: Timeline,
         planned: &mut Option<(u32, Definition)>,
         creation: &mut Option<Creation>,
     ) -> Result<Progress, EngineError> {
-        let own = self.read_children_step(task, step).await?;
-        let Some(own) = own.filter(|it| it.children.needs_work()) else {
-            return Ok(Progress::Stalled);
-        };
+        let task = own.view.task();
         if own.children.join == JoinStatus::Reached && own.header.phase == Phase::Main {
-            return self.join_children(task, step, &own).await;
+            return self.join_children(task, step, own).await;
         }
         if planned.as_ref().is_none_or(|(round, _)| *round != own.round) {
-            let definition = self.query(task, |view| view.definition_at(step, own.round).cloned());
-            (*planned, *creation) = (Some((own.round, definition.await?)), None);
+            let read = |view: &View| view.definition_at(step, own.round).cloned();
+            let definition = self.query_view(&mut own.view.clone(), read).await?;
+            (*planned, *creation) = (Some((own.round, definition)), None);
         }
         let Some((_, definition)) = planned else { return Ok(Progress::Stalled) };
         Ok(match (own.header.phase, own.children.join) {
@@ -107,7 +133,7 @@ impl Engine {
                 Progress::Stalled
             }
             (Phase::Main, JoinStatus::Waiting) => {
-                start_children(self, task, definition, &own, timeline, creation).await?
+                start_children(self, task, definition, own, timeline, creation).await?
             }
             (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
                 if own.children.started < own.children.total =>
@@ -116,13 +142,13 @@ impl Engine {
                 // they can be stopped.
                 match self.command_children(task, step, ChildrenCommand::Cut).await? {
                     Progress::Stalled => {
-                        start_children(self, task, definition, &own, timeline, creation).await?
+                        start_children(self, task, definition, own, timeline, creation).await?
                     }
                     progress => progress,
                 }
             }
             (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
-                stop_or_detach_children(self, task, step, &own).await?;
+                stop_or_detach_children(self, task, step, own).await?;
                 Progress::Done // they end asynchronously; the sweep checks again
             }
             _ => self.command_children(task, step, ChildrenCommand::Leave).await?,
@@ -164,13 +190,7 @@ impl Engine {
         step: &StepId,
     ) -> Result<Option<ChildrenStep>, EngineError> {
         let view = self.view(task, &[Key::Header, Key::Gate, Key::Step(step.clone())]).await?;
-        let (Ok(header), Ok(gate), Ok(Some(Record::Step(state)))) =
-            (view.header(), view.gate(), view.get(&Key::Step(step.clone())))
-        else {
-            return Ok(None);
-        };
-        let (header, round) = (header.clone(), state.children_round());
-        Ok(state.children.clone().map(|it| ChildrenStep { header, gate, children: *it, round }))
+        Ok(ChildrenStep::of(view, step))
     }
 
     /// Writes a step's output once enough of its child tasks have completed.
@@ -180,7 +200,7 @@ impl Engine {
         step: &StepId,
         own: &ChildrenStep,
     ) -> Result<Progress, EngineError> {
-        let mut output = self.joined_output(task, step, &own.children).await?;
+        let mut output = self.joined_output(&mut own.view.clone(), step, &own.children).await?;
         if let Some(command) = self.yield_to_singleton(task, step, own, &mut output).await? {
             return self.command_children(task, step, own.fence(command)).await;
         }
@@ -205,7 +225,7 @@ impl Engine {
     /// Advances the child tasks of all steps of a task.
     pub(crate) async fn move_all_children(&self, task: &TaskId) -> Result<(), EngineError> {
         for step in self.steps_with_children(task).await? {
-            self.move_children(task, &step).await?;
+            self.move_children(task, &step, None).await?;
         }
         Ok(())
     }

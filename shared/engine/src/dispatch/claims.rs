@@ -38,7 +38,7 @@ use standfast_domain::time::{Span, Time};
 
 pub use standfast_domain::commit::batch::ChainedClaim;
 
-pub(crate) use self::claimed_attempt::lease_keys;
+pub(crate) use self::claimed_attempt::{effect_keys, lease_keys};
 use self::effects::ClaimedEffect;
 pub use self::outcome::OUTPUT_BYTES_MAX;
 pub use self::outcome::OutcomeReport;

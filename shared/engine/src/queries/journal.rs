@@ -1,5 +1,7 @@
 //! Reads the journals of durable functions.
 
+use std::ops::Range;
+
 use async_recursion::async_recursion as boxed;
 use serde_json::Value;
 use standfast_domain::ids::{StepId, TaskId};
@@ -62,7 +64,8 @@ pub async fn recording(
         }))
     };
     let Some(recording) = engine.query(task, read).await? else { return Ok(None) };
-    let entries = entries(engine, blobs, task, step, from, recording.length).await?;
+    let entries =
+        entries(engine, blobs, View::new(task.clone()), step, from..recording.length).await?;
     Ok(Some(Recording { entries, ..recording }))
 }
 
@@ -70,12 +73,12 @@ pub async fn recording(
 pub(crate) async fn entries(
     engine: &Engine,
     blobs: &BlobStore,
-    task: &TaskId,
+    mut known: View,
     function: &StepId,
-    from: u32,
-    to: u32,
+    range: Range<u32>,
 ) -> Result<Vec<JournalEntry<Value>>, EngineError> {
-    load_outputs(blobs, engine.query(task, |view| page(view, function, from, to)).await?).await
+    let read = |view: &View| page(view, function, range.start, range.end);
+    load_outputs(blobs, engine.query_view(&mut known, read).await?).await
 }
 
 /// Reads the outputs of as many entries as fit into a page.

@@ -5,16 +5,15 @@ mod delivery;
 
 use async_recursion::async_recursion as boxed;
 use standfast_domain::error::{CommandRejection, DecideError};
-use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::ids::TaskId;
 use standfast_domain::queries::results::{self, BlockedChildren, ResultStatus, TaskError};
 use standfast_domain::state::record::{Key, Record, TaskState};
 use standfast_domain::state::view::View;
 
+pub use standfast_domain::queries::results::result_keys;
+
 use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
-
-/// The name that the SDKs give the only step of a handler call.
-const SINGLE_STEP: &str = "main";
 
 /// A task's result, or the reason why it has none.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,19 +21,6 @@ pub struct TaskResult {
     pub state: TaskState,
     /// The result or error.
     pub status: ResultStatus,
-}
-
-/// Returns the keys of all records that the result of a single handler call depends on.
-pub fn result_keys() -> [Key; 6] {
-    let step = StepId::new(SINGLE_STEP).expect("`main` is a valid step ID");
-    [
-        Key::Header,
-        Key::Gate,
-        Key::Meta,
-        Key::Order(0),
-        Key::Step(step.clone()),
-        Key::Output(step, 1),
-    ]
 }
 
 impl Engine {

@@ -14,9 +14,10 @@ use standfast_domain::commit::stage::{CancelNotice, Wake};
 use standfast_domain::commit::{Commit, CommitId, CommitResult, StoredRecord};
 use standfast_domain::flow::{LimitId, Ticket, Upkeep};
 use standfast_domain::ids::{Queue, StepId, TaskId};
-use standfast_domain::queries::results::may_have_result;
+use standfast_domain::queries::results::{may_have_result, result_keys};
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::state::event::{Change, Event};
+use standfast_domain::state::record::Key;
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use tokio::sync::{broadcast, mpsc, watch};
@@ -37,7 +38,7 @@ use crate::runtime::drivers::ActiveDrivers;
 use crate::runtime::labeled_counter::LabeledCounter;
 use crate::runtime::observation::{Latency, Observers};
 use crate::runtime::outbox::{Outbox, OutboxSummary};
-use crate::runtime::result_notices::{NoticeKind, ResultNotices};
+use crate::runtime::result_notices::{NoticeKind, ResultNotices, WatchMark};
 use crate::runtime::sensitive_cache::SensitiveCache;
 use crate::runtime::statistics::AttemptStatistics;
 use crate::runtime::store_monitor::{MonitoredStore, StoreMonitor};
@@ -62,7 +63,7 @@ pub(crate) enum DeferredWork {
     /// Wake workers for all ready steps of a task whose hold has ended.
     WakeReadySteps(TaskId),
     /// Advance the child tasks of a step.
-    MoveChildren(TaskId, StepId),
+    MoveChildren(TaskId, StepId, Option<Box<CommittedRecords>>),
     /// Advance the child tasks of all steps of a task.
     MoveAllChildren(TaskId),
     /// Process the notices that child tasks have left in a task's inbox.
@@ -77,6 +78,14 @@ pub(crate) enum DeferredWork {
     CheckLimit(LimitId, Upkeep),
     /// Release the singleton key of a task that has ended.
     ReleaseKey(TaskId),
+}
+
+/// Records as a commit has left them, which save its follow-up work a read.
+#[derive(Debug)]
+pub(crate) struct CommittedRecords {
+    pub view: View,
+    /// The store's generation when they were loaded.
+    pub generation: u64,
 }
 
 /// Counts since the process started, for metrics.
@@ -281,10 +290,11 @@ impl EngineCore {
     }
 
     /// Notifies waiters after a commit to a task.
-    pub fn notify_committed(&self, view: &View) {
+    pub fn notify_committed(&self, view: &View, began: WatchMark) {
         self.notify_changed(view.task());
         if view.header().is_ok_and(may_have_result) {
-            self.result_notices.notify(view.task());
+            let records = || view.subset(result_keys().into_iter().chain([Key::Owner]));
+            self.result_notices.notify_with(view.task(), began, records);
         }
     }
 

@@ -36,12 +36,12 @@ use self::crash_points::{CommitStage, crash_points};
 use self::replies::{fail, reload_batch, reply, shrink_batch};
 use self::shared_leases::PendingLeases;
 use self::view_cache::{LARGE_BYTES_MAX, ViewCache, large_record_bytes};
-use crate::EngineError;
 use crate::ports::{BATCH_MAX, LoadRequest, StoreError};
 use crate::runtime::core::limiter::LimitOperation;
 use crate::runtime::core::{DeferredWork, EngineCore};
 use crate::runtime::outbox;
 use crate::runtime::resolve::BatchEvaluator;
+use crate::{EngineError, archive};
 
 /// Maximum commands per round: enough to fill a script call, and few enough to keep latency low.
 const ROUND_MAX: usize = 128;
@@ -320,9 +320,8 @@ impl Lane {
         let doubtful = decided.changed.iter().any(|acted| !acted);
         if doubtful && !batch.is_fresh {
             // A rejection or no-op is final only if it was decided on fresh records.
-            batch.view.commit_refused();
             batch.is_fresh = true;
-            return self.decide_one(batch);
+            return Err(DecideError::MissingRecords(batch.keys_to_refresh()));
         }
         Ok(decided)
     }
@@ -432,12 +431,14 @@ impl Lane {
         let commits: Vec<_> = part
             .iter_mut()
             .filter_map(|(batch, decided)| {
-                let commit = decided.staged.as_mut().map(StagedCommit::take_commit)?;
+                let mut commit = decided.staged.as_mut().map(StagedCommit::take_commit)?;
+                archive::add_guards(&mut commit);
                 let sizes = commit.writes.iter().flat_map(|(_, bytes)| bytes).map(Vec::len);
                 batch.large_bytes += sizes.map(large_record_bytes).sum::<usize>();
                 Some(commit)
             })
             .collect();
+        let watches = self.core.result_notices.mark();
         let (now, answers) = match self.core.commit(&commits, STORE_RETRY_TIMEOUT).await {
             Ok(answer) => answer,
             Err(error) => {
@@ -477,8 +478,8 @@ impl Lane {
             crash_points(&batch, CommitStage::Woken);
             batch.contention.record_commit();
             batch.loads = 0;
-            self.core.notify_committed(&batch.view);
-            follow_ups::defer(&self.core, &batch.view, &decided.events);
+            self.core.notify_committed(&batch.view, watches);
+            follow_ups::defer(&self.core, &batch.view, batch.generation, &decided.events);
             self.core.statistics.count(&batch.view, &decided.events, now);
             if decided.hold_released {
                 self.core.defer(DeferredWork::WakeReadySteps(batch.task.clone()));

@@ -1,7 +1,8 @@
 //! Notifies waiters, in this process and in others, that a task may have a result or has changed.
 //!
-//! A notice is a hint: the waiter reads the store. Notices are lost when the broker is unavailable
-//! or a process dies right after its commit, so waiters also poll periodically.
+//! A notice is a hint: the waiter reads the store. Only a commit of this process that began after
+//! the watch also passes it the records. Notices are lost when the broker is unavailable or a
+//! process dies right after its commit, so waiters also poll periodically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use standfast_domain::ids::TaskId;
+use standfast_domain::state::view::View;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -46,28 +48,37 @@ impl NoticeKind {
 #[derive(Default)]
 struct Watchers(Mutex<WatchTable>);
 
-type WatchTable = BTreeMap<(TaskId, u64), mpsc::UnboundedSender<TaskId>>;
+type WatchTable = BTreeMap<(TaskId, u64), mpsc::UnboundedSender<Notice>>;
+
+/// A task, and its records if they need not be read.
+type Notice = (TaskId, Option<Box<View>>);
+
+/// A point in time, as the number of watches that had begun.
+#[derive(Clone, Copy)]
+pub(crate) struct WatchMark(u64);
 
 impl Watchers {
     fn lock(&self) -> MutexGuard<'_, WatchTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn notify(&self, task: &TaskId) {
-        for (_, watch) in self.lock().range((task.clone(), 0)..=(task.clone(), u64::MAX)) {
-            let _ = watch.send(task.clone()); // the watch may be closing
+    /// `records` returns those for the watch with a number.
+    fn notify(&self, task: &TaskId, records: impl Fn(u64) -> Option<Box<View>>) {
+        let of_task = (task.clone(), 0)..=(task.clone(), u64::MAX);
+        for ((_, number), watch) in self.lock().range(of_task) {
+            let _ = watch.send((task.clone(), records(*number))); // the watch may be closing
         }
     }
 
     fn receive(&self, kind: NoticeKind, body: &[u8]) {
         if body.is_empty() {
             for ((task, _), watch) in self.lock().iter() {
-                let _ = watch.send(task.clone()); // the watch may be closing
+                let _ = watch.send((task.clone(), None)); // the watch may be closing
             }
         }
         let body = body.strip_prefix(kind.prefix).unwrap_or_default();
         let tasks: Vec<TaskId> = serde_json::from_slice(body).unwrap_or_default();
-        tasks.iter().for_each(|task| self.notify(task));
+        tasks.iter().for_each(|task| self.notify(task, |_| None));
     }
 }
 
@@ -92,8 +103,19 @@ impl ResultNotices {
 
     /// Notifies the waiters of a task in every process.
     pub fn notify(&self, task: &TaskId) {
-        self.watchers.notify(task);
+        self.watchers.notify(task, |_| None);
         let _ = self.outgoing.send(task.clone()); // the runtime may be shutting down
+    }
+
+    /// Like [`Self::notify`], after a commit that began at `mark`. A later watch gets no records,
+    /// because its caller may know of a later commit.
+    pub fn notify_with(&self, task: &TaskId, mark: WatchMark, records: impl Fn() -> View) {
+        self.watchers.notify(task, |number| (number < mark.0).then(|| Box::new(records())));
+        let _ = self.outgoing.send(task.clone()); // the runtime may be shutting down
+    }
+
+    pub fn mark(&self) -> WatchMark {
+        WatchMark(self.watches.load(Ordering::SeqCst))
     }
 
     pub fn watch(&self, tasks: BTreeSet<TaskId>) -> ResultWatch {
@@ -103,7 +125,7 @@ impl ResultNotices {
             let receive = move |body: &[u8]| watchers.receive(kind, body);
             broadcasts::listen(&self.broker, Topic::Results, &name, receive)
         });
-        let number = self.watches.fetch_add(1, Ordering::Relaxed);
+        let number = self.watches.fetch_add(1, Ordering::SeqCst);
         let (sender, notices) = mpsc::unbounded_channel();
         let entries = tasks.iter().map(|task| ((task.clone(), number), sender.clone()));
         self.watchers.lock().extend(entries);
@@ -115,6 +137,7 @@ impl ResultNotices {
             tasks,
             sender,
             notices,
+            records: BTreeMap::new(),
             recheck,
             recheck_at,
         }
@@ -142,8 +165,10 @@ pub struct ResultWatch {
     watchers: Arc<Watchers>,
     number: u64,
     tasks: BTreeSet<TaskId>,
-    sender: mpsc::UnboundedSender<TaskId>,
-    notices: mpsc::UnboundedReceiver<TaskId>,
+    sender: mpsc::UnboundedSender<Notice>,
+    notices: mpsc::UnboundedReceiver<Notice>,
+    /// The records that came with the last notices.
+    records: BTreeMap<TaskId, View>,
     recheck: Duration,
     recheck_at: Instant,
 }
@@ -177,6 +202,7 @@ impl ResultWatch {
     /// Waits until watched tasks are worth reading again, and returns them. Cancel safe.
     pub async fn changed(&mut self) -> BTreeSet<TaskId> {
         let mut notified = Vec::new();
+        self.records.clear();
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(self.recheck_at) => {
@@ -184,9 +210,21 @@ impl ResultWatch {
                 self.tasks.clone()
             }
             1.. = self.notices.recv_many(&mut notified, usize::MAX) => {
-                notified.into_iter().filter(|task| self.tasks.contains(task)).collect()
+                notified.retain(|(task, _)| self.tasks.contains(task));
+                for (task, records) in &mut notified {
+                    match records.take() {
+                        Some(records) => self.records.insert(task.clone(), *records),
+                        None => self.records.remove(task),
+                    };
+                }
+                notified.into_iter().map(|(task, _)| task).collect()
             }
         }
+    }
+
+    /// Returns what is known of a task that [`Self::changed`] has just returned.
+    pub fn take_records(&mut self, task: &TaskId) -> View {
+        self.records.remove(task).unwrap_or_else(|| View::new(task.clone()))
     }
 }
 

@@ -21,6 +21,7 @@ pub(crate) fn conflicts(view: &View, steps: &[AddedStep]) -> Result<Vec<Fault>, 
     let stored: Vec<_> = steps.iter().filter_map(|step| view.definition(step.id()).ok()).collect();
     view.require_edges(&stored)?;
     let is_taken = |step: &StepId| view.step(step).is_ok_and(|state| !state.is_withdrawn());
+    let repeated = Vec::from_iter(steps.iter().map(AddedStep::id).filter(|id| is_taken(id)));
     let mut errors = Vec::new();
     for step in steps {
         let (id, new) = (step.id(), &step.version);
@@ -29,13 +30,12 @@ pub(crate) fn conflicts(view: &View, steps: &[AddedStep]) -> Result<Vec<Fault>, 
             errors.push(fault(format!("/then/{}/{field}", step.index), message));
         };
         let starts_tasks = new.definition.plan.uses.children().is_some();
-        if !is_taken(id) {
+        if !repeated.contains(&id) {
             if !starts_tasks && view.step(id).is_ok_and(|state| state.children.is_some()) {
                 reject("id", format!("step `{id}` has already run its child tasks"));
             }
             // The dependents of a step that is repeated unchanged cannot grow.
-            let mut repeated = steps.iter().map(AddedStep::id).filter(|other| is_taken(other));
-            if let Some(need) = repeated.find(|other| new.needs.contains(other)) {
+            if let Some(need) = repeated.iter().find(|other| new.needs.contains(other)) {
                 let problem = "was added in an earlier round, so new steps cannot depend on it";
                 reject("needs", format!("`{need}` {problem}"));
             }

@@ -1,8 +1,10 @@
 //! Record storage for a view. Commands read a few records repeatedly, so task records have fixed
 //! slots and step records are grouped by step. Only the rest is looked up by full key.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use indexmap::IndexMap;
 
 use crate::commit::CommitId;
 use crate::ids::StepId;
@@ -27,12 +29,12 @@ impl Slot {
     }
 }
 
-/// Loaded records, by key.
+/// Loaded records, by key. The maps iterate in an order that does not depend on their hashes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Slots {
     of_task: [Option<Slot>; TASK_SLOTS],
-    of_steps: BTreeMap<StepId, [Option<Slot>; STEP_SLOTS]>,
-    others: BTreeMap<Key, Slot>,
+    of_steps: IndexMap<StepId, [Option<Slot>; STEP_SLOTS], FixedState>,
+    others: IndexMap<Key, Slot, FixedState>,
     len: usize,
 }
 
@@ -185,7 +187,7 @@ impl Slots {
             SlotPosition::OfStep(step, row) => {
                 self.of_steps.get_mut(step).and_then(|of_step| of_step[row as usize].take())
             }
-            SlotPosition::Other => self.others.remove(key),
+            SlotPosition::Other => self.others.swap_remove(key),
         };
         self.len -= usize::from(before.is_some());
     }
@@ -203,7 +205,8 @@ impl Slots {
         }
         self.of_steps.retain(|_, row| row.iter().any(Option::is_some));
         self.others.retain(|key, slot| keep(key, slot));
-        self.len = self.keys().count();
+        let rows = self.of_steps.values().flatten().chain(&self.of_task);
+        self.len = rows.flatten().count() + self.others.len();
     }
 
     pub fn keys(&self) -> impl Iterator<Item = Key> {

@@ -56,11 +56,12 @@ pub(super) async fn start_children(
     engine.confirm(timeline).await?;
     let from = own.children.started;
     let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
-    let places = engine.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
+    let places = engine.child_places_in(&mut own.view.clone(), step, from..through).await?;
+    let places = places.into_iter().filter(|it| it.outcome.is_none());
+    let places = Vec::from_iter(places.map(|it| it.position));
     if places.iter().any(|it| it.start > 1) && engine.is_replaced(task, step, own).await? {
         return Ok(Progress::Partial);
     }
-    let places: Vec<_> = places.into_iter().filter(|it| it.index < through).collect();
     let is_withdrawn = own.children.is_withdrawn_start(family.plan.join);
     let command = own.fence(match is_withdrawn {
         true => ChildrenCommand::Start(through),
@@ -189,13 +190,12 @@ async fn read_creation(
     engine.register_queues_of(&plan.plan.steps).await?;
     let resolution = definition.templated.then(|| Key::Resolution(step.clone(), own.round));
     let keys = Vec::from_iter([Key::Meta, Key::Owner].into_iter().chain(resolution.clone()));
-    let mut view = engine.view(task, &keys).await?;
+    let mut view = own.view.clone();
+    engine.query_view(&mut view, |view| view.require(keys.iter().cloned())).await?;
     if view.meta().is_err() {
         return Ok(None);
     }
-    view.load(Key::Header, Some(Record::Header(own.header.clone())), None);
-    view.load(Key::Gate, Some(Record::Gate(own.gate.clone())), None);
-    if own.header.revised == 0 {
+    if own.header.revised == 0 && !view.knows(&Key::Definition(step.clone())) {
         let record = Record::Definition(definition.clone().into());
         view.load(Key::Definition(step.clone()), Some(record), None);
     }

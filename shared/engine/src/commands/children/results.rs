@@ -12,6 +12,7 @@ use standfast_domain::state::record::{
     CHILDREN_CHUNK, ChildNotice, ChildOutcomes, ChildPosition, ChildrenState, Key, Record,
     TaskOutcome,
 };
+use standfast_domain::state::view::View;
 use standfast_expressions::json_bytes;
 
 use crate::ports::StoreError;
@@ -124,7 +125,13 @@ impl Engine {
         step: &StepId,
         places: std::ops::Range<u32>,
     ) -> Result<Vec<ChildResult>, EngineError> {
-        let mut results = self.child_places(task, step, places).await?;
+        self.add_results(self.child_places(task, step, places).await?).await
+    }
+
+    async fn add_results(
+        &self,
+        mut results: Vec<ChildResult>,
+    ) -> Result<Vec<ChildResult>, EngineError> {
         let wants: Vec<_> = results.iter().map(|it| (it.task.clone(), Key::Notice)).collect();
         let mut outputs = Vec::new();
         for (place, record) in self.read_each(&wants).await?.into_iter().enumerate() {
@@ -149,15 +156,25 @@ impl Engine {
         step: &StepId,
         places: std::ops::Range<u32>,
     ) -> Result<Vec<ChildResult>, EngineError> {
+        self.child_places_in(&mut View::new(task.clone()), step, places).await
+    }
+
+    /// Like [`Self::child_places`], with the records that a view of the parent has already loaded.
+    pub(super) async fn child_places_in(
+        &self,
+        parent: &mut View,
+        step: &StepId,
+        places: std::ops::Range<u32>,
+    ) -> Result<Vec<ChildResult>, EngineError> {
         let mut results = Vec::with_capacity(places.len());
         let mut index = places.start;
         while index < places.end {
-            let outcomes = self.query(task, |view| view.child_outcomes(step, index)).await?;
+            let outcomes = self.query_view(parent, |view| view.child_outcomes(step, index)).await?;
             let end = places.end.min((index / CHILDREN_CHUNK + 1) * CHILDREN_CHUNK);
             results.extend((index..end).map(|at| {
                 let position = position(step, at, &outcomes);
                 let outcome = outcomes.get(at % CHILDREN_CHUNK);
-                let task = position.task(task);
+                let task = position.task(parent.task());
                 ChildResult { task, position, outcome, notice: None, output: None }
             }));
             index = end;
@@ -168,11 +185,11 @@ impl Engine {
     /// Builds the output of a step whose children have joined, and stores it if it is large.
     pub(super) async fn joined_output(
         &self,
-        task: &TaskId,
+        parent: &mut View,
         step: &StepId,
         children: &ChildrenState,
     ) -> Result<Payload, EngineError> {
-        let output = match self.collect_results(task, step, children).await? {
+        let output = match self.collect_results(parent, step, children).await? {
             Ok(results) => join_output(children, Some(results)),
             // The step still succeeds: only an expression that reads the results fails.
             Err(why) => {
@@ -186,22 +203,24 @@ impl Engine {
             return Ok(Payload::Inline(output));
         }
         let blobs = self.core.blobs()?;
-        let blob = blobs.put(task, json.into()).await.map_err(StoreError::from)?;
+        let blob = blobs.put(parent.task(), json.into()).await.map_err(StoreError::from)?;
         Ok(Payload::Blob { name: blob.name, bytes: blob.bytes, sha256: blob.sha256 })
     }
 
     /// Returns the results of a step's children. The inner error says why they are unavailable.
     async fn collect_results(
         &self,
-        task: &TaskId,
+        parent: &mut View,
         step: &StepId,
         children: &ChildrenState,
     ) -> Result<Result<Vec<Value>, String>, EngineError> {
+        let task = &parent.task().clone();
         let (mut results, mut bytes) = (Vec::new(), 0);
         let (mut from, mut page) = (0, PAGE / 10);
         while from < children.total {
             let (to, bytes_before) = (children.total.min(from + page), bytes);
-            for mut child in self.children_page(task, step, from..to).await? {
+            let places = self.child_places_in(parent, step, from..to).await?;
+            for mut child in self.add_results(places).await? {
                 let output = match child.output.take() {
                     Some(Payload::Blob { name, .. }) => match self.blob_value(task, &name).await? {
                         None => return Ok(Err(format!("blob `{name}` is missing or damaged"))),

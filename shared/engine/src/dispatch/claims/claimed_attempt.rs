@@ -99,14 +99,17 @@ impl ClaimService {
             self.secure_claim(&request.task, definition, claim).await?;
         }
         if definition.plan.effect.is_some() {
-            let declared = self.declared_effect(&request.task, definition, round);
-            claimed.effect = Box::pin(declared).await?;
+            claimed.effect = Box::pin(self.declared_effect(&mut view, &request.step)).await?;
         }
         Ok(claimed)
     }
 
     /// Loads the records of `keys` that the view lacks.
-    async fn complete_view(&self, view: &mut View, keys: Vec<Key>) -> Result<(), EngineError> {
+    pub(super) async fn complete_view(
+        &self,
+        view: &mut View,
+        keys: Vec<Key>,
+    ) -> Result<(), EngineError> {
         let missing: Vec<Key> = keys.into_iter().filter(|key| !view.knows(key)).collect();
         if missing.is_empty() {
             return Ok(());
@@ -148,6 +151,16 @@ pub(crate) fn lease_keys(view: &View) -> impl Iterator<Item = Key> {
     let ancestors = link.into_iter().flat_map(|link| &link.ancestors);
     let keys = |task: &TaskId| [Key::AncestorGate(task.clone()), Key::AncestorLease(task.clone())];
     [Key::Gate, Key::Lease].into_iter().chain(ancestors.flat_map(keys))
+}
+
+/// Returns the keys of the records that describe a step's declared effect, if it has one.
+pub(crate) fn effect_keys(view: &View, step: &StepId) -> Vec<Key> {
+    match (view.definition(step), view.step(step)) {
+        (Ok(definition), Ok(state)) if definition.plan.effect.is_some() => {
+            vec![Key::Check(step.clone(), state.round), Key::Description(step.clone(), state.round)]
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Returns the keys that an attempt needs in addition to those that every claim returns.

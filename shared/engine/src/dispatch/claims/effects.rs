@@ -9,13 +9,13 @@ use standfast_domain::json::{DEPTH_MAX, check_value};
 use standfast_domain::rules::{Command, EffectReporter, Intent};
 use standfast_domain::state::outcome::EffectResult;
 use standfast_domain::state::record::{
-    Definition, Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
-    Payload, Record, effect_key,
+    Effect, EffectClass, EffectStatus, Key, MAIN_EFFECT, NotAppliedReason, Payload, Record,
+    effect_key,
 };
-use standfast_domain::state::view::Attempt;
+use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::Span;
 
-use super::ClaimService;
+use super::{ClaimService, effect_keys, view_error};
 use crate::EngineError;
 use crate::ports::StoreError;
 
@@ -233,27 +233,27 @@ impl ClaimService {
     }
 
     /// Returns the effect that a step declares, with its state from earlier attempts.
-    pub(crate) async fn declared_effect(
+    pub(super) async fn declared_effect(
         &self,
-        task: &TaskId,
-        definition: &Definition,
-        round: u32,
+        view: &mut View,
+        step: &StepId,
     ) -> Result<Option<ClaimedEffect>, EngineError> {
-        let step = &definition.plan.id;
-        let Some(plan) = definition.plan.effect.as_ref() else { return Ok(None) };
-        if plan.class == EffectClass::None {
+        let plan = view.definition(step).map_err(view_error)?.plan.effect.clone();
+        let Some(plan) = plan.filter(|plan| plan.class != EffectClass::None) else {
             return Ok(None);
-        }
-        let keys = [
-            Key::Effects(step.clone()),
-            Key::Check(step.clone(), round),
-            Key::Description(step.clone(), round),
-        ];
-        let mut records = self.engine().read(task, &keys).await?;
-        let mut effects = match records.remove(&keys[0]).flatten() {
-            Some(Record::Effects(effects)) => effects,
-            _ => Effects::new(),
         };
+        let state = view.step(step).map_err(view_error)?;
+        let (round, has_effects) = (state.round, state.effects > 0);
+        // A claim guards the step's state, but not its effects.
+        let mut keys = effect_keys(view, step);
+        keys.extend(has_effects.then(|| Key::Effects(step.clone())));
+        view.forget(&Key::Effects(step.clone()));
+        self.complete_view(view, keys).await?;
+        let (task, value) = (view.task(), |key: Key| match view.get(&key) {
+            Ok(Some(Record::Value(value))) => Some(value),
+            _ => None,
+        });
+        let mut effects = view.effects(step).unwrap_or_default();
         let main = effects.remove(MAIN_EFFECT);
         let kept = match main.as_ref().filter(|main| main.is_confirmed()) {
             Some(main) => {
@@ -266,18 +266,13 @@ impl ClaimService {
             None => effect_key(task, step, MAIN_EFFECT, 1),
         };
         let is_repeated = main.is_some_and(|main| main.may_have_been_sent());
-        let resolved = match records.remove(&keys[1]).flatten() {
-            Some(Record::Value(with)) => Some(with),
-            _ => None,
-        };
         let check = plan.check.as_ref().map(|check| {
-            let defined_with = check.with.clone();
-            let with = resolved.unwrap_or_else(|| defined_with.clone());
-            ClaimedEffectCheck { uses: check.uses.clone(), with, defined_with }
+            let with = value(Key::Check(step.clone(), round)).unwrap_or(&check.with).clone();
+            ClaimedEffectCheck { uses: check.uses.clone(), with, defined_with: check.with.clone() }
         });
-        let labels = match records.remove(&keys[2]).flatten() {
-            Some(Record::Value(description)) => plan.labels(&description).shortened(),
-            _ => plan.labels(&Value::Null),
+        let labels = match value(Key::Description(step.clone(), round)) {
+            Some(description) => plan.labels(description).shortened(),
+            None => plan.labels(&Value::Null),
         };
         Ok(Some(ClaimedEffect {
             class: plan.class,

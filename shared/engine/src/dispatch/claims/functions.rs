@@ -23,7 +23,10 @@ use standfast_domain::time::Time;
 
 pub use self::calls::{FunctionContext, RawCall, SharedArguments};
 pub use self::trials::TrialState;
-use super::{ClaimService, ClaimedAttempt, OutcomeReport, StepClaimRequest, view_error};
+use super::{
+    ClaimService, ClaimedAttempt, OutcomeReport, StepClaimRequest, effect_keys, lease_keys,
+    view_error,
+};
 use crate::EngineError;
 use crate::queries::journal;
 
@@ -177,8 +180,8 @@ impl ClaimService {
             }
         }
         if from < synced.length && synced.status == AttemptStatus::Running {
-            let entries =
-                journal::entries(&self.engine, &self.blobs, task, &at.step, from, synced.length);
+            let range = from..synced.length;
+            let entries = journal::entries(&self.engine, &self.blobs, view, &at.step, range);
             match Box::pin(entries).await {
                 Ok(entries) => synced.entries = entries,
                 Err(error) => {
@@ -305,7 +308,8 @@ impl ClaimService {
         let has_input = definition.plan.approval.is_none()
             && definition.call.as_ref().map(|call| call.fingerprint.as_str()) == sent_fingerprint
             && view.step(&step).map_err(view_error)?.input_key(&step).is_none();
-        let records = view.subset(claim_keys(&step).into_iter().chain(super::lease_keys(view)));
+        let keys = claim_keys(&step).into_iter().chain(effect_keys(view, &step));
+        let records = view.subset(keys.chain(lease_keys(view)));
         let claim_request = StepClaimRequest::of(view.task(), &step, claim);
         Ok(Some(match has_input {
             true => ClaimedAttempt {

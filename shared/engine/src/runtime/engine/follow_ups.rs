@@ -51,7 +51,7 @@ impl Engine {
         let has_children = state.children.as_ref().is_some_and(|children| children.needs_work());
         let todo = match state.notifying_chunk {
             Some(_) => FollowUp::NotifyDependents(step.clone()),
-            None if has_children => return self.move_children(task, step).await,
+            None if has_children => return self.move_children(task, step, None).await,
             None => FollowUp::Release(step.clone()),
         };
         self.execute_follow_up(task, &todo).await
@@ -156,7 +156,7 @@ impl Engine {
     /// Wakes the ready steps of child tasks, which the parent's hold also blocked.
     async fn wake_children(&self, task: &TaskId) -> Result<(), EngineError> {
         for step in self.steps_with_children(task).await? {
-            self.core.defer(DeferredWork::MoveChildren(task.clone(), step.clone()));
+            self.core.defer(DeferredWork::MoveChildren(task.clone(), step.clone(), None));
             let mut from = 0;
             loop {
                 let places = self.open_children(task, &step, from, BATCH_MAX).await?;
@@ -203,15 +203,15 @@ pub(super) async fn run_deferred_work(
     engine: WeakEngine,
     mut later: mpsc::UnboundedReceiver<DeferredWork>,
 ) {
-    while let Some(next) = later.recv().await {
+    while let Some(mut next) = later.recv().await {
         let Some(engine) = engine.upgrade() else { return };
         tokio::spawn(async move {
-            let done = match &next {
+            let done = match &mut next {
                 DeferredWork::Continue(task) => engine.continue_task(task).await.map(|_| ()),
                 DeferredWork::ContinueLatest(task) => engine.continue_latest(task).await,
                 DeferredWork::WakeReadySteps(task) => engine.wake_task(task).await,
-                DeferredWork::MoveChildren(task, step) => {
-                    engine.move_children(task, step).await.map(|_| ())
+                DeferredWork::MoveChildren(task, step, records) => {
+                    engine.move_children(task, step, records.take().map(|it| *it)).await.map(|_| ())
                 }
                 DeferredWork::MoveAllChildren(task) => engine.move_all_children(task).await,
                 DeferredWork::TakeNotices(task) => engine.take_notices(task).await,

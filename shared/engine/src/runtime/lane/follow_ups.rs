@@ -5,12 +5,12 @@ use standfast_domain::mailbox::mail_check;
 use standfast_domain::rules::TreeCommand;
 use standfast_domain::rules::lineage::LineageCommand;
 use standfast_domain::state::event::{Change, Event, KeyReused, LineageChange, TreeChange};
-use standfast_domain::state::record::Phase;
+use standfast_domain::state::record::{Key, Phase};
 use standfast_domain::state::view::View;
 
-use crate::runtime::core::{DeferredWork, EngineCore};
+use crate::runtime::core::{CommittedRecords, DeferredWork, EngineCore};
 
-pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
+pub(super) fn defer(core: &EngineCore, view: &View, generation: u64, events: &[Event]) {
     let Ok(header) = view.header() else { return };
     let task = || view.task().clone();
     let mut continues = match header.phase {
@@ -25,7 +25,8 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
             | Change::ChildrenRestarted { step, .. }
             | Change::ChildrenLeft { step, .. }
             | Change::ChildrenEnded { step, reached: true, .. } => {
-                core.defer(DeferredWork::MoveChildren(task(), step.clone()));
+                let records = CommittedRecords { view: children_records(view, step), generation };
+                core.defer(DeferredWork::MoveChildren(task(), step.clone(), Some(records.into())));
             }
             Change::StopStrengthened { .. } => core.defer(DeferredWork::MoveAllChildren(task())),
             Change::TreeChanged(TreeChange::CascadeRequested(_)) => continues = true,
@@ -52,6 +53,16 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
     if continues {
         core.defer(DeferredWork::Continue(task()));
     }
+}
+
+/// Returns the records from which the child tasks of a step are usually created or joined.
+fn children_records(view: &View, step: &StepId) -> View {
+    let own = [Key::Definition(step.clone()), Key::Step(step.clone())];
+    let round = view.step(step).map_or(1, |state| state.children_round());
+    let children = [Key::Children(step.clone(), 0), Key::Resolution(step.clone(), round)];
+    view.subset(
+        [Key::Header, Key::Gate, Key::Meta, Key::Owner].into_iter().chain(own).chain(children),
+    )
 }
 
 /// Continues the tasks that wait for the end of a generation or of a replaced task.

@@ -1,15 +1,18 @@
 //! Replies to a batch's commands, and requeues those that did not fit into the commit.
 
+use std::collections::BTreeSet;
+
 use standfast_domain::commit::batch::{BATCH_CHANGES_MAX, DecidedBatch, claim_keys, input_keys};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::StepId;
-use standfast_domain::rules::Command;
+use standfast_domain::queries::journal::page_keys;
+use standfast_domain::rules::{Command, prefetch_keys};
 use standfast_domain::state::record::Key;
 use standfast_domain::state::view::View;
 
 use super::{CommandRequest, ExecutionResult, TaskBatch};
 use crate::EngineError;
-use crate::dispatch::claims::lease_keys;
+use crate::dispatch::claims::{effect_keys, lease_keys};
 use crate::ports::StoreError;
 
 /// Replies to the decided commands of a batch. Those that did not fit into the commit remain.
@@ -27,7 +30,11 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
             Ok(()) => {
                 let stayed = claim.and_then(claimed_step);
                 let own = wants.into_iter().chain(input_keys(view, &command));
-                let own = own.chain(started_calls(&command).iter().flat_map(claim_keys));
+                let own =
+                    own.chain(started_calls(&command).iter().flat_map(|call| {
+                        claim_keys(call).into_iter().chain(effect_keys(view, call))
+                    }));
+                let own = own.chain(unread_entries(view, &command));
                 let claims = claim.is_some()
                     || matches!(command, Command::ClaimStep(_))
                     || !started_calls(&command).is_empty();
@@ -48,6 +55,19 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
 }
 
 impl TaskBatch {
+    /// Prepares to decide a batch again on current records, and returns those to load. If the
+    /// header has not changed, the view keeps what it covers, which for a long task is most of it.
+    pub(super) fn keys_to_refresh(&mut self) -> Vec<Key> {
+        match self.view.is_missing() || !self.view.knows(&Key::Header) {
+            true => self.view.commit_refused(),
+            false => self.view.keep_header_version(),
+        }
+        let of_request = |it: &CommandRequest| [prefetch_keys(&it.command), it.wanted_keys.clone()];
+        let keys = self.requests.iter().flat_map(of_request).flatten().chain([Key::Header]);
+        let keys = keys.filter(|key| !key.is_immutable() || !self.view.knows(key));
+        Vec::from_iter(BTreeSet::from_iter(keys))
+    }
+
     /// Drops a view that may hold records which the store has lost.
     pub(super) fn discard_if_older_than(&mut self, generation: u64) {
         if std::mem::replace(&mut self.generation, generation) != generation {
@@ -69,6 +89,12 @@ impl TaskBatch {
 
 fn started_calls(command: &Command) -> &[StepId] {
     if let Command::Function(request) = command { &request.start } else { &[] }
+}
+
+/// Returns the keys of the journal entries that a function's response will list.
+fn unread_entries(view: &View, command: &Command) -> Vec<Key> {
+    let Command::Function(request) = command else { return Vec::new() };
+    page_keys(view, &request.at.step, request.received)
 }
 
 fn claimed_step(command: &Command) -> Option<StepId> {

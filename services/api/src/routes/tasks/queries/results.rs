@@ -195,9 +195,10 @@ impl Wait {
     }
 
     /// Checks permissions on every read, because they can change during a wait.
-    async fn read(&self, tasks: &[TaskId]) -> Result<Vec<Read>, ApiError> {
+    async fn read(&mut self, tasks: &[TaskId]) -> Result<Vec<Read>, ApiError> {
         let (api, caller) = (&self.api, self.caller.refresh(&self.api).await?);
-        let results = read_results(api.engine(), api.blobs(), &caller.identity, tasks).await;
+        let known = tasks.iter().map(|task| self.watch.take_records(task)).collect();
+        let results = read_results(api.engine(), api.blobs(), &caller.identity, known).await;
         Ok(tasks.iter().zip(results).map(|(task, it)| Ok(views::result::view(task, it?))).collect())
     }
 }
