@@ -35,6 +35,16 @@ pub enum WorkerMessage {
     HandBack(AttemptRequest),
     /// Makes the calls of a function, or suspends it.
     Sync(AttemptRequest),
+    /// Records the intent to perform a side effect.
+    Intent(AttemptRequest),
+    /// Records that a side effect happened.
+    Receipt(AttemptRequest),
+    /// Records that a side effect did not happen.
+    NotLanded(AttemptRequest),
+    /// Reserves budget.
+    Reserve(AttemptRequest),
+    /// Reserves as much of a cost as is free.
+    Headroom(AttemptRequest),
     /// Responds to a ping.
     Pong {
         /// The worker's monotonic clock, in milliseconds.
@@ -88,6 +98,9 @@ pub struct AttemptRequest {
     pub task: String,
     /// The step's ID.
     pub step: String,
+    /// The name of the side effect that it is about, if any.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
     /// The body of the HTTP request.
     pub body: Value,
     /// Frees the attempt's slot, so that the task's next step can be claimed in the same commit.

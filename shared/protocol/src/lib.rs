@@ -28,6 +28,7 @@ pub mod bulk_stops;
 pub mod checkpoints;
 pub mod children;
 pub mod claims;
+pub mod client_connection;
 pub mod completions;
 pub mod connection;
 pub mod conversations;

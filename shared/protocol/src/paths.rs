@@ -122,6 +122,8 @@ pub const WEBHOOK_ROTATE: &str = "/v1/webhooks/{name}/rotate";
 pub const SESSION: &str = "/v1/session";
 /// POST announces a worker; GET lists online workers as a [`crate::workers::WorkerList`].
 pub const WORKERS: &str = "/v1/workers";
+/// A client's WebSocket connection.
+pub const CLIENT_CONNECT: &str = "/v1/connect";
 /// A worker's WebSocket connection.
 pub const WORKER_CONNECT: &str = "/v1/workers/connect";
 /// A named app.

@@ -30,8 +30,14 @@ pub(crate) const VALUE_BODY_BYTES_MAX: usize = standfast_protocol::limits::VALUE
 /// Levels that a request may wrap around a value of its own depth.
 const ENVELOPE_DEPTH: usize = 4;
 
-/// The decoded places of a path.
-pub(crate) struct PathParams(Vec<(String, String)>);
+/// The decoded parameters of a path. One that its route lacks is empty.
+#[derive(Default)]
+pub(crate) struct PathParams {
+    task: String,
+    step: String,
+    attempt: String,
+    name: String,
+}
 
 impl FromRequestParts<Api> for PathParams {
     type Rejection = ApiError;
@@ -40,42 +46,45 @@ impl FromRequestParts<Api> for PathParams {
         let params = RawPathParams::from_request_parts(head, api)
             .await
             .map_err(|_| ApiError::not_found("the decoded path is not valid UTF-8"))?;
-        let pairs = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Ok(Self(pairs.collect()))
+        let text = |names: &[&str]| {
+            let found = params.iter().find(|(name, _)| names.contains(name));
+            found.map(|(_, value)| value.to_owned()).unwrap_or_default()
+        };
+        Ok(Self {
+            task: text(&["id", "task"]),
+            step: text(&["step"]),
+            attempt: text(&["attempt"]),
+            name: text(&["name"]),
+        })
     }
 }
 
 impl PathParams {
     /// Creates the parameters of a request that did not arrive over HTTP.
-    pub fn of_step(task: &str, step: &str) -> Self {
-        Self(vec![("task".to_owned(), task.to_owned()), ("step".to_owned(), step.to_owned())])
-    }
-
-    fn text(&self, names: &[&str]) -> &str {
-        let found = self.0.iter().find(|(name, _)| names.contains(&name.as_str()));
-        found.map_or("", |(_, value)| value)
+    pub fn of_step(task: &str, step: &str, name: String) -> Self {
+        Self { task: task.to_owned(), step: step.to_owned(), name, ..Self::default() }
     }
 
     /// Parses the task ID.
     pub fn task(&self) -> Result<TaskId, ApiError> {
-        task_id(self.text(&["id", "task"]))
+        task_id(&self.task)
     }
 
     /// Parses the step ID.
     pub fn step(&self) -> Result<StepId, ApiError> {
-        step_id(self.text(&["step"]))
+        step_id(&self.step)
     }
 
     /// Parses the attempt number.
     pub fn attempt(&self) -> Result<u32, ApiError> {
-        let text = self.text(&["attempt"]);
+        let text = &self.attempt;
         let number = text.parse().ok().filter(|number| *number > 0);
         number.ok_or_else(|| ApiError::not_found(format!("failed to find attempt `{text}`")))
     }
 
     /// Returns the `name` parameter without validating it.
     pub fn name(&self) -> &str {
-        self.text(&["name"])
+        &self.name
     }
 }
 

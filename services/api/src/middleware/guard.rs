@@ -136,7 +136,8 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
         return Err(bad_host());
     }
     // A WebSocket starts with a GET, and browsers allow it from any origin.
-    if !is_safe(&head.method) || head.uri.path() == paths::WORKER_CONNECT {
+    let is_socket = [paths::WORKER_CONNECT, paths::CLIENT_CONNECT].contains(&head.uri.path());
+    if !is_safe(&head.method) || is_socket {
         check_origin(&head.headers, host)?;
     }
     let access = &api.settings().access;

@@ -3,7 +3,9 @@
 pub mod admin;
 mod automation;
 mod callbacks;
+mod client_connection;
 mod conversations;
+mod frames;
 mod published;
 pub(crate) mod scoped;
 pub(crate) mod tasks;
@@ -14,7 +16,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response as HttpResponse;
 use axum::routing::{delete, get, post, put};
-use axum::{Json, Router, middleware};
+use axum::{Extension, Json, Router, middleware};
 use serde_json::Value;
 use standfast_domain::plan::schema::plan_schema;
 use standfast_protocol::conversations::ConversationEvent;
@@ -139,6 +141,7 @@ routes! {
     plain_routes {
         paths::TASKS => post tasks::submit,
         paths::TASK_BATCH => post batches::submit_batch,
+        paths::CLIENT_CONNECT => get client_connection::connect,
         paths::TASK_COUNTS => get list::counts,
         paths::UPDATES => get updates::updates,
         paths::ARTIFACT => get artifacts::download,
@@ -228,6 +231,11 @@ routes! {
 
 /// Returns all routes. All but the console's pages are behind the guard.
 pub(crate) fn router(api: &Api) -> Router {
+    let routes = guarded_routes(api);
+    routes.clone().layer(Extension(client_connection::Routes(routes))).merge(console::router())
+}
+
+fn guarded_routes(api: &Api) -> Router {
     let confirmed = || middleware::from_fn_with_state(api.clone(), confirm);
     plain_routes()
         .merge(masked_routes().route_layer(middleware::from_fn_with_state(api.clone(), mask)))
@@ -248,7 +256,6 @@ pub(crate) fn router(api: &Api) -> Router {
         .layer(middleware::map_response(add_version))
         .layer(middleware::from_fn_with_state(api.admin().requests.clone(), measure))
         .with_state(api.clone())
-        .merge(console::router())
 }
 
 /// Returns the OpenAPI 3.1 document.

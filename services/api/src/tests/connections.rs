@@ -1,26 +1,33 @@
 //! Workers on real WebSocket connections.
 
-use std::collections::VecDeque;
-use std::time::Duration;
+use std::ops::{Deref, DerefMut};
 
-use futures::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use standfast_domain::ids::{Principal, Queue};
 use standfast_engine::installation::tokens::Role;
 use standfast_engine::ports::MessageSource;
-use tokio::net::{TcpListener, TcpStream};
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use super::scenario::with;
+use super::socket::{PATIENCE, TestSocket};
 use super::{TestApi, chain, request};
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 struct TestWorker {
     id: Value,
-    socket: WebSocketStream<TcpStream>,
-    inbox: VecDeque<Value>,
+    socket: TestSocket,
+}
+
+impl Deref for TestWorker {
+    type Target = TestSocket;
+
+    fn deref(&self) -> &TestSocket {
+        &self.socket
+    }
+}
+
+impl DerefMut for TestWorker {
+    fn deref_mut(&mut self) -> &mut TestSocket {
+        &mut self.socket
+    }
 }
 
 fn hello(worker: &str, handler: &str) -> Value {
@@ -32,18 +39,8 @@ fn hello(worker: &str, handler: &str) -> Value {
 
 impl TestWorker {
     async fn open(world: &TestApi, hello: Value, token: Option<&str>) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        tokio::spawn(crate::serve(listener, world.api.clone()));
-        let mut request =
-            format!("ws://{address}/v1/workers/connect").into_client_request().unwrap();
-        let bearer = format!("Bearer {}", token.unwrap_or(super::OWNER_TOKEN));
-        request.headers_mut().insert("authorization", bearer.parse().unwrap());
-        request.headers_mut().insert(super::PROTOCOL, super::PROTOCOL_VERSION.into());
-        let stream = TcpStream::connect(address).await.unwrap();
-        let (socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
-        let mut worker =
-            Self { id: hello["body"]["worker"].clone(), socket, inbox: VecDeque::new() };
+        let socket = TestSocket::open(world, "/v1/workers/connect", token).await;
+        let mut worker = Self { id: hello["body"]["worker"].clone(), socket };
         worker.send(hello).await;
         worker
     }
@@ -53,29 +50,6 @@ impl TestWorker {
         worker.receive("welcome").await;
         worker.send(json!({"type": "credit", "slots": slots})).await;
         worker
-    }
-
-    async fn send(&mut self, message: impl ToString) {
-        self.socket.send(message.to_string().into()).await.unwrap();
-    }
-
-    /// Returns the next message of a type. Others stay in the inbox.
-    async fn receive(&mut self, kind: &str) -> Value {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
-        loop {
-            if let Some(at) = self.inbox.iter().position(|message| message["type"] == kind) {
-                return self.inbox.remove(at).unwrap();
-            }
-            let frame = tokio::time::timeout_at(deadline, self.socket.next()).await;
-            let Ok(Some(Ok(frame))) = frame else { panic!("no {kind} after {:?}", self.inbox) };
-            for line in frame.to_text().unwrap().lines() {
-                let message: Value = serde_json::from_str(line).unwrap();
-                match message["type"] == "ping" {
-                    true => self.send(json!({"type": "pong"})).await,
-                    false => self.inbox.push_back(message),
-                }
-            }
-        }
     }
 
     async fn claim(&mut self) -> Value {
@@ -94,13 +68,9 @@ impl TestWorker {
         message
     }
 
-    async fn call(&mut self, message: impl ToString) -> Value {
-        self.send(message).await;
-        self.receive("response").await
-    }
-
     async fn complete(&mut self, claim: &Value, release: bool) {
-        let response = self.call(self.completion(claim, release)).await;
+        let message = self.completion(claim, release);
+        let response = self.call(message).await;
         assert_eq!(response["status"], 200, "{response}");
     }
 
@@ -304,7 +274,8 @@ async fn a_cancellation_is_pushed_and_ends_the_chain() {
     let claim = worker.claim().await;
     world.post(&format!("/v1/tasks/{task}/stop"), &json!({})).await;
     assert_eq!(worker.receive("cancel").await["task"], task);
-    assert_eq!(worker.call(worker.request("heartbeat", &claim)).await["body"]["stop"], true);
+    let message = worker.request("heartbeat", &claim);
+    assert_eq!(worker.call(message).await["body"]["stop"], true);
     worker.complete(&claim, true).await;
     let other = world.submit(&chain(&["c"])).await;
     assert_eq!(worker.claim().await["task"], other);
@@ -354,7 +325,8 @@ async fn a_connection_is_bound_to_its_origin_and_token() {
     let mut greeting = hello("w", "echo");
     greeting["attempts"] = json!([{"task": claim["task"], "step": "a", "attempt": 1}]);
     let mut worker = TestWorker::open(&world, greeting, Some(&token.secret)).await;
-    assert_eq!(worker.call(worker.completion(&claim, true)).await["status"], 409);
+    let message = worker.completion(&claim, true);
+    assert_eq!(worker.call(message).await["status"], 409);
     world.api.tokens().revoke(&token.id).await.unwrap();
     assert_eq!(worker.receive("error").await["status"], 401);
 }
@@ -408,4 +380,56 @@ async fn a_connection_is_refused_or_closed_if_its_names_belong_to_another_app() 
         assert_eq!(error["status"], 409);
         assert!(error["body"]["detail"].to_string().contains("belongs to app `shop`"), "{error}");
     }
+}
+
+/// Returns a request about the effect `pay`.
+fn about_effect(worker: &TestWorker, kind: &str, claim: &Value, fields: Value) -> Value {
+    let mut message = with(worker.request(kind, claim), json!({"name": "pay"}));
+    message["body"] = with(message["body"].take(), fields);
+    message
+}
+
+#[tokio::test]
+async fn effects_are_recorded_on_the_connection_and_only_by_their_attempt() {
+    let world = TestApi::open().await;
+    let mut worker = TestWorker::connect(&world, hello("w", "echo"), 1).await;
+    world.submit(&chain(&["a"])).await;
+    let claim = worker.claim().await;
+    let request = json!({"class": "irreversible", "request": {"cents": 5}});
+    let intent = about_effect(&worker, "intent", &claim, request);
+    let unsent = about_effect(&worker, "not_landed", &claim, json!({"how": "not_sent"}));
+    let receipt = about_effect(&worker, "receipt", &claim, json!({"receipt": "R1"}));
+    assert_eq!(worker.call(&intent).await["body"]["do"], "send");
+    assert_eq!(worker.call(&unsent).await["status"], 200);
+    assert_eq!(worker.call(&intent).await["body"]["do"], "send");
+
+    let token = world.token(Role::Worker, "worker:other").await;
+    let mut other = TestWorker::open(&world, hello("w2", "echo"), Some(&token)).await;
+    for forged in [&intent, &unsent, &receipt] {
+        assert_eq!(other.call(forged).await["status"], 409, "{forged}");
+    }
+
+    assert_eq!(worker.call(&receipt).await["status"], 200);
+    assert_eq!(worker.call(&intent).await["body"], json!({"do": "kept", "receipt": "R1"}));
+    let large = json!({"class": "irreversible", "request": "x".repeat(3 << 20)});
+    let large = about_effect(&worker, "intent", &claim, large);
+    assert_eq!(worker.call(large).await["status"], 413);
+}
+
+#[tokio::test]
+async fn budget_is_reserved_on_the_connection() {
+    let world = TestApi::open().await;
+    let mut worker = TestWorker::connect(&world, hello("w", "echo"), 1).await;
+    world.submit(&with(chain(&["a"]), json!({"lease": {"limits": {"usd": 2}}}))).await;
+    let claim = worker.claim().await;
+    let [affordable, most, excessive] =
+        [("reserve", 1), ("headroom", 5), ("reserve", 3)].map(|(kind, usd)| {
+            let mut message = worker.request(kind, &claim);
+            message["body"]["cost"] = json!({"usd": usd});
+            message
+        });
+    assert_eq!(worker.call(affordable).await["body"]["stop"], false);
+    assert_eq!(worker.call(most).await["body"]["reserved_micros"]["usd"], 2_000_000);
+    let refused = worker.call(excessive).await;
+    assert!(refused["body"]["type"].as_str().unwrap().ends_with("limit_reached"), "{refused}");
 }

@@ -5,7 +5,8 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::record::Claim as StoredClaim;
 use standfast_domain::state::view::Attempt;
@@ -135,10 +136,22 @@ pub(crate) async fn reserve(
     let request: ReserveRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
+    reserve_cost(&api, &caller, &path, task, at, request).await.map(Json)
+}
+
+/// Reserves budget for an attempt whose holder has been checked.
+pub(crate) async fn reserve_cost(
+    api: &Api,
+    caller: &Caller,
+    path: &PathParams,
+    task: TaskId,
+    at: Attempt,
+    request: ReserveRequest,
+) -> Result<HeartbeatResponse, ApiError> {
     let cost = amounts(&request.cost, "/cost")?;
     let actor = caller.principal().clone();
-    match found_or_fenced(&path, api.claims().reserve(&task, at, cost, actor).await)? {
-        Ok(renewed) => renewal(&api, &renewed).await.map(Json),
+    match found_or_fenced(path, api.claims().reserve(&task, at, cost, actor).await)? {
+        Ok(renewed) => renewal(api, &renewed).await,
         Err(why) => Err(ApiError::new(ProblemKind::LimitReached, why)),
     }
 }
@@ -160,16 +173,28 @@ pub(crate) async fn headroom(
     let request: ReserveRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
+    reserve_headroom(&api, &caller, &path, task, at, request).await.map(Json)
+}
+
+/// Reserves headroom for an attempt whose holder has been checked.
+pub(crate) async fn reserve_headroom(
+    api: &Api,
+    caller: &Caller,
+    path: &PathParams,
+    task: TaskId,
+    at: Attempt,
+    request: ReserveRequest,
+) -> Result<HeadroomResponse, ApiError> {
     let most = amounts(&request.cost, "/cost")?;
     let reserved = api.claims().reserve_headroom(&task, at, most, caller.principal().clone()).await;
-    let (meters, stop) = found_or_fenced(&path, reserved)?;
+    let (meters, stop) = found_or_fenced(path, reserved)?;
     let mut response = HeadroomResponse::default();
     response.stop = stop;
     for (meter, room) in meters {
         response.reserved_micros.insert(meter.to_string(), room.reserved);
         response.unspent_micros.insert(meter.to_string(), room.unspent);
     }
-    Ok(Json(response))
+    Ok(response)
 }
 
 async fn renewal(api: &Api, renewed: &ClaimRenewal) -> Result<HeartbeatResponse, ApiError> {
@@ -228,6 +253,21 @@ pub(crate) async fn store_outcome(
     found_or_fenced(path, stored)
 }
 
+/// The response to the completion of a call. It is empty unless the call has succeeded.
+#[derive(Serialize)]
+pub(crate) struct CallResponse {
+    #[serde(flatten)]
+    entry: Option<CallEntry>,
+}
+
+/// What a function needs of a call's journal entry.
+#[derive(Serialize)]
+struct CallEntry {
+    position: u32,
+    at_ms: i64,
+    output: Value,
+}
+
 /// Completes a call that its function claimed. A success returns the journal entry, so that the
 /// function can continue without another request.
 pub(crate) async fn store_call(
@@ -238,21 +278,16 @@ pub(crate) async fn store_call(
     at: Attempt,
     completion: Completion,
     pushed: PushedClaim,
-) -> Result<Value, ApiError> {
+) -> Result<CallResponse, ApiError> {
     let report = report(api, &task, &at, completion, pushed.expects_artifact).await?;
     let output = match &report {
         OutcomeReport::Succeeded { output, .. } => Some(output.clone()),
         OutcomeReport::Failed { .. } => None,
     };
     let stored = api.claims().complete_call(&task, at, report, caller.principal().clone()).await;
-    Ok(match found_or_fenced(path, stored)?.zip(output) {
-        Some(((position, at), output)) => Value::from_iter([
-            ("position", position.into()),
-            ("at_ms", at.0.into()),
-            ("output", output),
-        ]),
-        None => json!({}),
-    })
+    let entry = found_or_fenced(path, stored)?.zip(output);
+    let entry = entry.map(|((position, at), output)| CallEntry { position, at_ms: at.0, output });
+    Ok(CallResponse { entry })
 }
 
 /// Hands an attempt back without counting it against the step's retries.

@@ -1,7 +1,7 @@
 //! A worker's WebSocket connection. The API consumes the worker's queues on its behalf and pushes
 //! claims up to its credit. `docs/reference/worker-protocol.md` describes the protocol.
 
-mod frames;
+mod messages;
 mod requests;
 mod session;
 mod upkeep;
@@ -17,21 +17,19 @@ use futures::StreamExt;
 use standfast_engine::dispatch::Feed;
 use standfast_engine::dispatch::disconnects::retry_unless_reconnected;
 use standfast_protocol::connection::{Hello, ServerMessage, WorkerMessage};
-use standfast_protocol::limits::FRAME_BYTES_MAX;
 use standfast_protocol::paths;
 use tokio::time::timeout;
 
-use self::frames::{Incoming, Reader, Writer};
-use self::requests::{Action, Requests};
+use self::messages::Incoming;
+use self::requests::Requests;
 use self::session::Session;
 use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::problems::ApiError;
+use crate::routes::frames::{self, Reader, Writer};
 
 /// How long a new connection may take to send `hello`.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(20);
-/// The read buffer of a connection. The default of 128 KiB is zeroed before every read.
-const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// Opens a worker's WebSocket connection, on which the API pushes claims.
 #[utoipa::path(get, path = paths::WORKER_CONNECT, tag = "workers",
@@ -41,15 +39,7 @@ pub(crate) async fn connect(
     caller: Authorized<required::Work>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response, ApiError> {
-    let upgrade = upgrade.map_err(|_| {
-        ApiError::invalid(
-            "expected a WebSocket upgrade; a proxy must forward the `Upgrade` and `Connection` \
-             headers",
-        )
-    })?;
-    let upgrade = upgrade.max_frame_size(FRAME_BYTES_MAX).max_message_size(FRAME_BYTES_MAX);
-    Ok(upgrade
-        .read_buffer_size(READ_BUFFER_BYTES)
+    Ok(frames::accept(upgrade)?
         .on_upgrade(move |socket| api.connections.clone().track_future(serve(api, caller, socket))))
 }
 
@@ -69,7 +59,7 @@ async fn serve(api: Api, caller: Authorized<required::Work>, socket: WebSocket) 
 }
 
 async fn read_hello(reader: &mut Reader) -> Result<Hello, ApiError> {
-    match timeout(HELLO_TIMEOUT, reader.next()).await {
+    match timeout(HELLO_TIMEOUT, messages::next(reader)).await {
         Ok(Some(Incoming::Message(WorkerMessage::Hello(hello)))) => Ok(hello),
         Ok(Some(Incoming::Invalid { error, .. })) => Err(error),
         Ok(_) => Err(ApiError::invalid("the first message must be `hello`")),
@@ -117,14 +107,18 @@ async fn receive(
     requests: &Requests,
     reader: &mut Reader,
 ) -> Result<(), ApiError> {
-    while let Some(incoming) = reader.next().await {
+    while let Some(incoming) = messages::next(reader).await {
         session.note_activity();
         let message = match incoming {
+            Incoming::Request(action, request) => {
+                requests.start(action, request).await;
+                continue;
+            }
             Incoming::Message(message) => message,
             Incoming::Invalid { request: None, error } => return Err(error),
             Incoming::Invalid { request: Some(request), error } => {
                 session.add_credit(u32::from(request.release));
-                session.writer.respond(request.id, Err(error));
+                session.writer.reject(request.id, error);
                 continue;
             }
         };
@@ -132,10 +126,6 @@ async fn receive(
             WorkerMessage::Credit { slots } => session.add_credit(slots),
             WorkerMessage::Concurrency { slots } => session.set_limit(slots),
             WorkerMessage::Pong { clock_ms } => session.note_pong(clock_ms),
-            WorkerMessage::Heartbeat(request) => requests.start(Action::Heartbeat, request).await,
-            WorkerMessage::Complete(request) => requests.start(Action::Complete, request).await,
-            WorkerMessage::HandBack(request) => requests.start(Action::HandBack, request).await,
-            WorkerMessage::Sync(request) => requests.start(Action::Sync, request).await,
             WorkerMessage::Drain => {
                 session.drain();
                 session.withdraw().await;

@@ -7,8 +7,12 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
+use serde_json::Value;
+use standfast_domain::ids::TaskId;
+use standfast_domain::rules::EffectReporter;
 use standfast_domain::rules::permissions::Permission;
 use standfast_domain::state::record::{EffectClass as Class, NotAppliedReason as RecordedReason};
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
 use standfast_engine::effects::{
     ClaimedEffect, EffectInstruction, EffectIntentRequest, ReportedEffect,
@@ -26,7 +30,7 @@ use standfast_protocol::limits::{
 use standfast_protocol::paths;
 
 use crate::Api;
-use crate::middleware::auth::{Authorized, required};
+use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
 use crate::routes::workers::fence::{
@@ -53,19 +57,31 @@ pub(crate) async fn intend(
     let request: IntentRequest = extract::json(&headers, body, EFFECT_BYTES_MAX).await?;
     let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
+    store_intent(&api, &caller, &path, task, at, request).await.map(Json)
+}
+
+/// Records the intent of an attempt whose holder has been checked.
+pub(crate) async fn store_intent(
+    api: &Api,
+    caller: &Caller,
+    path: &PathParams,
+    task: TaskId,
+    at: Attempt,
+    request: IntentRequest,
+) -> Result<IntentResponse, ApiError> {
     let ask = read_intent(path.name(), request)?;
     if caller.identity.ceiling.effects.as_ref().is_some_and(|set| !set.contains(&ask.class)) {
         let detail = format!("your token does not allow `{}` side effects", ask.class);
         return Err(ApiError::forbidden(Permission::Work, detail).with_task(&task));
     }
     let actor = caller.principal().clone();
-    let intended = found_or_fenced(&path, api.claims().record_intent(&task, at, ask, actor).await)?;
-    Ok(Json(match intended {
+    let intended = found_or_fenced(path, api.claims().record_intent(&task, at, ask, actor).await)?;
+    Ok(match intended {
         EffectInstruction::Send { key } => IntentResponse::Send { key },
         EffectInstruction::AlreadyConfirmed { receipt } => IntentResponse::Kept { receipt },
         EffectInstruction::Check { key } => IntentResponse::Check { key },
         EffectInstruction::AttemptEnded => IntentResponse::Ended,
-    }))
+    })
 }
 
 /// Records that a side effect happened.
@@ -86,14 +102,24 @@ pub(crate) async fn receipt(
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: ReceiptRequest = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
-    extract::check_depth(&request.receipt, "/receipt")?;
     let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
-    let (task, at) = named_attempt(&path, holder)?;
-    let by = effect_reporter(api.engine(), &caller.identity, &task, at, path.name().into()).await?;
-    let step = by.step.clone();
+    let (task, by) = reporter(&api, &caller, &path, holder).await?;
+    store_receipt(&api, &caller, &path, &task, by, request.receipt).await?;
+    step_status(&api, &task, &path.step()?, request.attempt).await
+}
+
+/// Records a receipt whose reporter has been checked.
+pub(crate) async fn store_receipt(
+    api: &Api,
+    caller: &Caller,
+    path: &PathParams,
+    task: &TaskId,
+    by: EffectReporter,
+    receipt: Value,
+) -> Result<(), ApiError> {
+    extract::check_depth(&receipt, "/receipt")?;
     let actor = caller.principal().clone();
-    found_or_fenced(&path, api.claims().confirm_effect(&task, by, request.receipt, actor).await)?;
-    step_status(&api, &task, &step, request.attempt).await
+    found_or_fenced(path, api.claims().confirm_effect(task, by, receipt, actor).await)
 }
 
 /// Records that a side effect did not happen, so that it may be retried.
@@ -114,12 +140,34 @@ pub(crate) async fn not_landed(
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: NotAppliedRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
-    let (task, at) = named_attempt(&path, holder)?;
+    let (task, by) = reporter(&api, &caller, &path, holder).await?;
+    store_retraction(&api, &caller, &path, &task, by, request.how).await?;
+    step_status(&api, &task, &path.step()?, request.attempt).await
+}
+
+/// Records that an effect did not happen, once its reporter has been checked.
+pub(crate) async fn store_retraction(
+    api: &Api,
+    caller: &Caller,
+    path: &PathParams,
+    task: &TaskId,
+    by: EffectReporter,
+    how: NotAppliedReason,
+) -> Result<(), ApiError> {
+    let (how, actor) = (not_applied_reason(how), caller.principal().clone());
+    found_or_fenced(path, api.claims().retract_effect(task, by, how, actor).await)
+}
+
+/// Checks that the caller may report the outcome of the effect in the path.
+pub(crate) async fn reporter(
+    api: &Api,
+    caller: &Caller,
+    path: &PathParams,
+    holder: ClaimHolder<'_>,
+) -> Result<(TaskId, EffectReporter), ApiError> {
+    let (task, at) = named_attempt(path, holder)?;
     let by = effect_reporter(api.engine(), &caller.identity, &task, at, path.name().into()).await?;
-    let (step, how) = (by.step.clone(), not_applied_reason(request.how));
-    let actor = caller.principal().clone();
-    found_or_fenced(&path, api.claims().retract_effect(&task, by, how, actor).await)?;
-    step_status(&api, &task, &step, request.attempt).await
+    Ok((task, by))
 }
 
 /// Validates an intent.

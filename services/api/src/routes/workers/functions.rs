@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use serde_json::json;
 use standfast_domain::ids::{HandlerName, StepId, TaskId};
-use standfast_domain::plan::definition::{Definitions, HandlerSet};
+use standfast_domain::plan::definition::HandlerSet;
 use standfast_domain::queries::journal::{CallIdentity, describe_calls};
 use standfast_domain::rules::functions::{
     CALLS_MAX, ChangedCall, Cleanup, FunctionAction, FunctionRequest, OPEN_MAX, SdkSupport,
@@ -60,7 +60,8 @@ pub(crate) async fn sync(
     let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
     let definitions = api.registry().presented(&at.worker).await?;
-    let worker = Worker { context: &OnceCell::new(), definitions };
+    let handlers = Arc::new(HandlerSet::for_calls(definitions));
+    let worker = Worker { context: &OnceCell::new(), handlers };
     execute(&api, &caller, &path, task, at, request, worker).await.map(Json)
 }
 
@@ -68,7 +69,8 @@ pub(crate) async fn sync(
 pub(crate) struct Worker<'a> {
     /// Cached for the attempt.
     pub context: &'a OnceCell<FunctionContext>,
-    pub definitions: Arc<Definitions>,
+    /// The definitions that it has announced.
+    pub handlers: Arc<HandlerSet>,
 }
 
 /// Executes a request whose holder has been checked.
@@ -79,7 +81,7 @@ pub(crate) async fn execute(
     task: TaskId,
     at: Attempt,
     request: SyncRequest,
-    Worker { context, definitions }: Worker<'_>,
+    Worker { context, handlers }: Worker<'_>,
 ) -> Result<SyncResponse, ApiError> {
     let (claims, action) = (api.claims(), other_action(&request)?);
     let read = || Box::pin(claims.function_context(&task, &at.step));
@@ -102,7 +104,7 @@ pub(crate) async fn execute(
         received: from,
         recorded,
         sdk,
-        handlers: Some(Arc::new(HandlerSet::for_calls(definitions))),
+        handlers: Some(handlers),
         connected: api.registry().connected_builds().await?,
     };
     let synced = claims.sync(&task, request, from, caller.principal().clone()).await;

@@ -60,8 +60,8 @@ class Worker:
       `os._exit`, in a `ProcessPoolExecutor`.
     - With `multiprocessing`, run the worker under `if __name__ == "__main__":`. Child processes can
       use a `Client`, but not the attempt.
-    - A worker that is the main program makes full garbage collections rarer under load: it adds 1
-      to the third `gc` threshold for every 25 slots in use.
+    - A worker that is the main program makes garbage collections rarer under load. For every 25
+      slots in use, it adds 1,250 to the first `gc` threshold, and it adjusts the third to match.
 
     **Logging.** With `capture_logs`, `logging` output is stored for `standfast logs`. `print` is
     not captured, and a replay does not repeat records. Your own handlers print the prefix

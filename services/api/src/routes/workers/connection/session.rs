@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::plan::definition::Definitions;
+use standfast_domain::plan::definition::HandlerSet;
 use standfast_domain::state::record::ClaimRequestId;
 use standfast_domain::state::view::Attempt;
 use standfast_engine::dispatch::claims::ClaimedAttempt;
@@ -20,11 +20,11 @@ use tokio::sync::{Notify, OnceCell, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::frames::Writer;
 use crate::Api;
 use crate::middleware::auth::Caller;
 use crate::middleware::extract::bad_parameter;
 use crate::middleware::problems::ApiError;
+use crate::routes::frames::Writer;
 use crate::routes::workers::claims::{PushedClaim, claim_view};
 use crate::routes::workers::registration::Registration;
 
@@ -47,6 +47,7 @@ pub(super) struct Session {
     pub earlier_attempts: HashSet<AttemptId>,
     pub liveness: watch::Sender<Liveness>,
     claimant: Claimant,
+    call_handlers: Arc<HandlerSet>,
     concurrency: u16,
     /// The part of `concurrency` that the worker uses now.
     limit: AtomicU32,
@@ -104,6 +105,7 @@ impl Session {
             claims,
             earlier_attempts: hello.attempts.into_iter().collect(),
             liveness: watch::Sender::new(liveness),
+            call_handlers: Arc::new(HandlerSet::for_calls(claimant.handlers.definitions().clone())),
             claimant,
             concurrency: u16::try_from(concurrency).unwrap_or(u16::MAX),
             limit: concurrency.min(u16::MAX.into()).into(),
@@ -239,8 +241,8 @@ impl Session {
     }
 
     /// Returns the definitions that the worker announced when it connected.
-    pub fn definitions(&self) -> Arc<Definitions> {
-        self.claimant.handlers.definitions().clone()
+    pub fn call_handlers(&self) -> Arc<HandlerSet> {
+        self.call_handlers.clone()
     }
 
     /// Returns the cache for the context of a function's attempt.
