@@ -19,7 +19,11 @@ from packages import ROOT, install
 from servers import Servers
 
 HERE = Path(__file__).resolve().parent
-SYSTEMS = ["services-ts", "embedded-ts", "restate", "bullmq", "services-py", "embedded-py", "dbos"]
+#: `synced` is `services` with a Redis that syncs each write, as Restate does.
+SYSTEMS = [
+    *("services-ts", "synced-ts", "embedded-ts", "restate", "bullmq"),
+    *("services-py", "embedded-py", "dbos"),
+]
 NODE_PEERS = ["bullmq", "ioredis", "@restatedev/restate-server", "@restatedev/restate-sdk"]
 #: One period of the slowest background job that reads all partitions.
 IDLE_SECONDS = 60
@@ -53,8 +57,8 @@ FIGURES = {
 def start(servers: Servers, system: str, home: Path, binary: Path) -> Command:
     """Starts a system with its worker, and returns the command that runs its jobs."""
     match system.partition("-")[0]:
-        case "services":
-            servers.start_redis_and_vhost()
+        case "services" | "synced":
+            servers.start_redis_and_vhost("always" if "synced" in system else "everysec")
             servers.start_standfast(binary)
         case "embedded":
             servers.start_dev(binary)
@@ -92,12 +96,12 @@ def speed(servers: Servers, jobs: Command) -> dict[str, Any]:
     return figures
 
 
-def commits(servers: Servers, jobs: Command) -> dict[str, Any]:
-    """Compares steps with recorded random numbers, which take one commit and run no attempt."""
-    chains = [Workload(job, 10, 32, 3) for job in ("chain", "values")]
+def effects(servers: Servers, jobs: Command) -> dict[str, Any]:
+    """Compares a chain of irreversible effects with a plain one."""
+    chains = [Workload(job, 10, 32, 3) for job in ("chain", "effects")]
     results = run(servers, jobs, *chains, *chains)[len(chains) :]
-    rates = (round(it["calls"] * 10 / it["seconds"]) for it in results)
-    return dict(zip(("chained steps/s", "chained values/s"), rates, strict=True))
+    plain, sent = (it["calls"] * 10 / it["seconds"] for it in results)
+    return {"steps/s": round(plain), "effects/s": round(sent), "ratio": round(sent / plain, 2)}
 
 
 def scaling(servers: Servers, jobs: Command) -> dict[str, Any]:
@@ -141,7 +145,7 @@ def resume(servers: Servers, jobs: Command) -> dict[str, Any]:
         return {"delay s": round(disturbed.result()[0]["seconds"] - undisturbed, 1)}
 
 
-MEASUREMENTS = {it.__name__: it for it in (speed, commits, scaling, memory, idle, resume)}
+MEASUREMENTS = {it.__name__: it for it in (speed, effects, scaling, memory, idle, resume)}
 
 
 def print_medians(runs: dict[str, list[dict[str, Any]]]) -> None:
@@ -162,7 +166,7 @@ def main() -> None:
     parser.add_argument("--home", type=Path, default=ROOT / "target/peers", help="packages, logs")
     options = parser.parse_args()
     home, binary = options.home.resolve(), options.binary.resolve()
-    marker = {"speed": "", "commits": "-ts"}.get(options.measurement, "services")
+    marker = {"speed": "", "effects": "-"}.get(options.measurement, "services")
     supported = [it for it in SYSTEMS if marker in it]
     systems = options.systems or supported
     if set(systems) - set(supported):

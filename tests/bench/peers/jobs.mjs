@@ -39,7 +39,7 @@ const mapValues = (object, map) =>
   Object.fromEntries(Object.entries(object).map(([name, value]) => [name, map(value, name)]));
 
 async function standfast(isWorker) {
-  const { App, random } = await import("standfast");
+  const { App } = await import("standfast");
   const app = new App();
   const increment = app.step("increment", async ({ count }) => count + 1);
   const think = app.step("think", ({ history }) => model(history));
@@ -49,7 +49,8 @@ async function standfast(isWorker) {
     child: (size) => tasks.job({ size }),
     all: (calls) => Promise.all(calls),
   });
-  jobs.values = jobsWith({ increment: (count) => random().then(() => count + 1) }).chain;
+  const pay = app.step("pay", async ({ count }) => count + 1, { effect: "irreversible" });
+  jobs.effects = jobsWith({ increment: (count) => pay({ count }) }).chain;
   const tasks = mapValues(jobs, (job, name) => app.task(name, ({ size }) => job(size)));
   if (isWorker) return app.run({ concurrency: Number(process.env.BENCH_SLOTS) || "auto" });
   return (name, size) => tasks[name].start({ size }).result();

@@ -80,6 +80,19 @@ def run_standfast(workloads: str | None = None) -> None:
     app = App()
     jobs = define_jobs(app.step, app.task)
 
+    @app.step(effect="irreversible")
+    async def pay(count: int) -> int:
+        return count + 1
+
+    @app.task
+    async def effects(size: int) -> int:
+        count = 0
+        for _ in range(size):
+            count = await pay(count)
+        return count
+
+    jobs["effects"] = effects
+
     async def call(name: str, size: int) -> Any:
         task = await jobs[name].start_async(size)
         return await task.result()

@@ -68,17 +68,16 @@ class Servers(ExitStack):
         except subprocess.SubprocessError as error:
             raise SystemExit(f"{error}\nsee {self._log.name}") from error
 
-    def start_redis(self) -> None:
+    def start_redis(self, sync: str = "everysec") -> None:
         port = free_port()
         options = ["--bind", "127.0.0.1", "--port", str(port), "--appendonly", "yes", "--save", ""]
-        self.start("redis", "redis-server", *options)
+        self.start("redis", "redis-server", *options, "--appendfsync", sync)
         self._env["STANDFAST_REDIS"] = f"redis://127.0.0.1:{port}"
-        # Like the peers' databases, it syncs in the background.
         self._env["STANDFAST_ACCEPT_RELAXED_DURABILITY"] = "true"
         self._wait_for(port)
 
-    def start_redis_and_vhost(self) -> None:
-        self.start_redis()
+    def start_redis_and_vhost(self, sync: str = "everysec") -> None:
+        self.start_redis(sync)
         rabbitmqctl("add_vhost", self._vhost)
         self.callback(rabbitmqctl, "delete_vhost", self._vhost)
         rabbitmqctl("set_permissions", "-p", self._vhost, "guest", ".*", ".*", ".*")
