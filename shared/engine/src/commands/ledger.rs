@@ -15,7 +15,7 @@ use standfast_domain::state::view::View;
 use crate::ports::{IndexRange, StoreError};
 use crate::{Engine, EngineError, retry_on_conflict};
 
-/// The number of entries that one commit releases. Each has up to three records.
+/// The maximum number of entries that one commit releases.
 const RELEASED_MAX: usize = 50;
 
 impl Engine {
@@ -36,8 +36,8 @@ impl Engine {
                 members.push(IndexChange::remove((HELD_ENTRIES, member)));
             }
             for (ledger, (entries, members)) in &ledgers {
-                self.edit_ledger(task, members, |view| release_entries(view, ledger, entries))
-                    .await?;
+                let release = |view: &mut View| release_entries(view, ledger, entries);
+                while !self.edit_ledger(task, members, release).await? {}
             }
             if is_last {
                 return Ok(());
@@ -47,25 +47,27 @@ impl Engine {
 
     /// Commits an edit of records that no log covers, on behalf of a task. They must all have one
     /// scope. A full store accepts it, because deletions and start-ups need it.
+    ///
+    /// Returns the result of `edit`: whether it is complete, so that `indexes` change with it.
     pub(crate) async fn edit_ledger(
         &self,
         task: &TaskId,
         indexes: &[IndexChange],
-        edit: impl Fn(&mut View) -> Result<(), DecideError>,
-    ) -> Result<(), EngineError> {
+        edit: impl Fn(&mut View) -> Result<bool, DecideError>,
+    ) -> Result<bool, EngineError> {
         retry_on_conflict(|| async {
             let mut view = View::new(task.clone());
-            loop {
+            let is_complete = loop {
                 let savepoint = view.savepoint();
                 match edit(&mut view) {
-                    Ok(()) => break,
+                    Ok(is_complete) => break is_complete,
                     Err(DecideError::Rejected(rejection)) => return Err(rejection.into()),
                     Err(DecideError::MissingRecords(keys)) => {
                         view.rollback(savepoint);
                         self.load_missing(&mut view, keys).await?;
                     }
                 }
-            }
+            };
             view.drop_unchanged();
             let owner = view.changes().find_map(|(key, ..)| key.other_task()).unwrap_or(task);
             let mut commit =
@@ -74,8 +76,9 @@ impl Engine {
                 commit.guards.push(Guard::new(key.field(), view.version(key)));
                 commit.writes.push((key.field(), record.map(Record::encode)));
             }
-            let commit = commit.change_indexes(held_entries(&view).chain(indexes.iter().cloned()));
-            Ok(self.commit_raw(commit).await?.then_some(()))
+            let indexes = indexes.iter().filter(|_| is_complete).cloned();
+            let commit = commit.change_indexes(held_entries(&view).chain(indexes));
+            Ok(self.commit_raw(commit).await?.then_some(is_complete))
         })
         .await
     }

@@ -90,7 +90,7 @@ async fn enter_effects(engine: &Engine, task: &TaskId) -> Result<Vec<TaskId>, En
     if may_have_effects(&header) {
         let effects = engine.query(task, StoredEffects::read).await?;
         for part in 0..effects.parts() {
-            engine.edit_ledger(task, &[], |view| effects.enter(view, part)).await?;
+            engine.edit_ledger(task, &[], |view| effects.enter(view, part).map(|()| true)).await?;
         }
     }
     if header.children > 0 { engine.all_child_tasks(task).await } else { Ok(Vec::new()) }

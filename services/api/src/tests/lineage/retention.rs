@@ -10,7 +10,7 @@ use standfast_domain::state::record::{ChildPosition, Key};
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use standfast_engine::commands::removal::TaskRemover;
-use standfast_engine::ports::IndexRange;
+use standfast_engine::ports::{BATCH_MAX, IndexRange};
 
 use super::{Function, Scenario};
 use crate::tests::scenario::{step, with};
@@ -548,4 +548,22 @@ async fn a_new_task_with_the_id_of_a_deleted_source_does_not_stand_for_it() {
     assert_eq!(source.task.submit(plan).await.task, source.task.task);
     let response = fork.task.send("own", "POST", "rewind/plan", json!({ "to": "start" })).await;
     assert!(response.json()["detail"].to_string().contains("has been deleted"));
+}
+
+#[tokio::test]
+async fn an_effect_with_more_retries_than_a_commit_has_records_is_deleted() {
+    let task = Scenario::start(json!([step("a", &[])])).await;
+    let claim = task.claim("a").await;
+    for _ in 0..BATCH_MAX + 20 {
+        let told = task.report(&claim, "effects/pay", json!({ "class": "irreversible" })).await;
+        assert_eq!(told["do"], "send");
+        task.report(&claim, "effects/pay/not-landed", json!({ "how": "not_sent" })).await;
+    }
+    task.complete(&claim, json!({})).await;
+    task.idle().await;
+    let engine = task.world.api.engine();
+    let ledger = Scope::Task(engine.query(&task.id(), View::job).await.unwrap().ledger);
+    assert_ne!(engine.store().read_records(&ledger).await.unwrap(), []);
+    assert_eq!(task.send("own", "DELETE", "", Value::Null).await.status, 200);
+    assert_eq!(engine.store().read_records(&ledger).await.unwrap(), []);
 }

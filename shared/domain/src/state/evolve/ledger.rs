@@ -368,12 +368,17 @@ pub(super) fn restamp(view: &mut View, event: &Event) -> Result<(), DecideError>
     view.put(job.key(LedgerKey::Stamp), stamp)
 }
 
+/// The positions that one commit removes. An effect gets another whenever it is retried.
+const UNLISTED_MAX: usize = 100;
+
 /// Removes a deleted task from some entries of a ledger, and those that no other task holds.
-pub fn release(view: &mut View, ledger: &TaskId, ids: &[LedgerId]) -> Result<(), DecideError> {
+/// Returns false if that needs another commit.
+pub fn release(view: &mut View, ledger: &TaskId, ids: &[LedgerId]) -> Result<bool, DecideError> {
     let job = &Job { ledger: ledger.clone(), fork: None, original: None };
     let task = view.task().clone();
     let entries = Vec::from_iter(view.entries(job, ids.iter())?.into_iter().cloned());
-    let lists = entries.iter().flat_map(|entry| &entry.listed).flat_map(|(request, position)| {
+    let positions = entries.iter().flat_map(|entry| &entry.listed).take(UNLISTED_MAX);
+    let lists = positions.flat_map(|(request, position)| {
         let at = |position| LedgerKey::Position(request.clone(), position);
         [LedgerKey::Request(request.clone()), at(*position), at(position + 1)]
     });
@@ -381,18 +386,25 @@ pub fn release(view: &mut View, ledger: &TaskId, ids: &[LedgerId]) -> Result<(),
     if view.stamp(job)?.is_some_and(|stamp| stamp.owner == task) {
         view.put(job.key(LedgerKey::Stamp), None)?;
     }
+    let mut left = UNLISTED_MAX;
     for mut entry in entries {
-        entry.holders.retain(|holder| holder.task != task);
-        if !entry.holders.is_empty() {
-            put(view, job, LedgerKey::Entry(entry.id()), LedgerRecord::Entry(entry))?;
+        let key = LedgerKey::Entry(entry.id());
+        if entry.holders.iter().any(|holder| holder.task != task) {
+            entry.holders.retain(|holder| holder.task != task);
+            put(view, job, key, LedgerRecord::Entry(entry))?;
             continue;
         }
-        view.put(job.key(LedgerKey::Entry(entry.id())), None)?;
-        for (request, position) in entry.listed {
+        let count = entry.listed.len().min(left);
+        left -= count;
+        for (request, position) in entry.listed.drain(..count) {
             unlist(view, job, request, position)?;
         }
+        if !entry.listed.is_empty() {
+            return put(view, job, key, LedgerRecord::Entry(entry)).map(|()| false);
+        }
+        view.put(job.key(key), None)?;
     }
-    Ok(())
+    Ok(true)
 }
 
 fn unlist(view: &mut View, job: &Job, request: LedgerId, position: u32) -> Result<(), DecideError> {
