@@ -1,7 +1,7 @@
 //! How the engine handles the failure of a single store call.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
@@ -129,4 +129,38 @@ async fn records_returned_by_a_retried_commit_are_reloaded() {
     assert!(run(&worker, hook, &task, "d").await > 0, "what came with the end of `c` may be old");
     worker.shut_down().await;
     api.shut_down().await;
+}
+
+/// Lists the writes of singleton keys and task headers, and the waits for replicas.
+#[derive(Default)]
+struct WriteOrder(Mutex<Vec<&'static str>>);
+
+#[async_trait]
+impl StoreHook for WriteOrder {
+    async fn before_commit(&self, commits: &[Commit]) -> Result<(), StoreError> {
+        let fields = commits.iter().flat_map(|commit| &commit.writes).map(|(field, _)| field);
+        let kind =
+            |field: &String| ["singleton", "header"].into_iter().find(|it| field.starts_with(it));
+        self.0.lock().unwrap().extend(fields.filter_map(kind));
+        Ok(())
+    }
+
+    fn before_confirm(&self) -> Result<(), StoreError> {
+        self.0.lock().unwrap().push("confirm");
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_singleton_starts_only_once_the_replicas_of_a_single_primary_have_its_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = Arc::new(RedbStore::open(directory.path()).unwrap());
+    let store = HookedStore::new(file, WriteOrder::default());
+    let broker = Arc::new(InProcessBroker::new());
+    let world = TestInstallation::open_with(store.clone(), broker, directory.path()).await;
+    let mut plan = chain(&["a"]);
+    plan["singleton"] = json!({ "key": "nightly" });
+    world.submit(plan).await.unwrap();
+    let order = store.hook.0.lock().unwrap().clone();
+    assert!(order.windows(3).any(|it| it == ["singleton", "confirm", "header"]), "{order:?}");
 }

@@ -12,6 +12,7 @@ mod bounds;
 mod builds;
 mod bulk_rewinds;
 mod bulk_stops;
+mod cached_records;
 mod ceilings;
 mod charges;
 mod checkpoints;
