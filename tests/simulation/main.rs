@@ -247,6 +247,7 @@ fn regression_seeds_pass() {
         ("a fork does not list a payment that its source is taking", guarantees::run_seed(1361)),
         ("a `once` key takes the effect of a call with its step's ID", guarantees::run_seed(1550)),
         ("a lost payment stands for two others", guarantees::run_seed(1291)),
+        ("a rewind forgets a payment whose key a fork has taken", guarantees::run_seed(192)),
         ("a lost payment is ruled out by a later attempt", guarantees::once::run_seed(10)),
         ("a failover during a purge frees a `once` key", guarantees::once::run_seed(13)),
         ("a step waits for an attempt that a restore has lost", guarantees::once::run_seed(150)),

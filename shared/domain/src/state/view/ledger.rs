@@ -10,7 +10,7 @@ use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
 use crate::state::ledger::{
     Entry, Holder, Identical, Job, LedgerId, LedgerKey, LedgerRecord, ReceiptLocation,
-    RewoundEntry, Stamp,
+    RewoundEntry, Role, Stamp,
 };
 use crate::state::record::{Definition, Effect, Key, Meta, Record, StepGroup, StepState};
 use crate::state::record::{
@@ -305,6 +305,36 @@ impl View {
         Ok(state.effects > 0 || (is_ready && self.definition(step)?.is_claim_intent()))
     }
 
+    /// Returns the entries that some steps had sent before another copy of the job took their keys,
+    /// each with its last holder in this copy. The steps' current keys no longer lead to them.
+    fn moved_entries(
+        &self,
+        job: &Job,
+        steps: &[&StepId],
+    ) -> Result<Vec<(LedgerId, &Holder)>, DecideError> {
+        let mut ids = Vec::new();
+        for step in steps {
+            for (name, effect) in self.effects(step)?.iter().filter(|(_, it)| it.inherited > 0) {
+                let keys = (1..effect.generation).map(|it| effect_key(self.task(), step, name, it));
+                ids.extend(keys.map(|key| LedgerId::of_key(&key)));
+            }
+        }
+        self.entries(job, ids.iter())?;
+        let mut moved = Vec::new();
+        for id in ids {
+            if let Some(entry) = self.entry(job, &id)?
+                && entry.sender().is_some_and(|sender| sender.fork != job.fork)
+                && let Some(last) =
+                    entry.holders.iter().filter(|it| it.fork == job.fork).max_by_key(|it| it.number)
+                && last.role == Role::Sent
+                && steps.iter().any(|step| last.is(self.task(), step))
+            {
+                moved.push((id, last));
+            }
+        }
+        Ok(moved)
+    }
+
     /// Describes the effects of some steps for a run that replaces them, in another copy of the job
     /// if one is given. An effect that a later step of that copy has taken belongs to that step.
     pub(crate) fn rewound_entries<'s>(
@@ -315,8 +345,9 @@ impl View {
         self.require_steps(steps.clone())?;
         let steps = steps.filter(|step| self.may_have_sent(step).is_ok_and(|it| it));
         self.require(steps.clone().cloned().map(Key::Effects))?;
+        let steps = Vec::from_iter(steps);
         let mut own = Vec::new();
-        for step in steps {
+        for &step in &steps {
             let mut names = BTreeSet::from_iter(self.effects(step)?.into_keys());
             names.extend(self.definition(step)?.is_claim_intent().then(|| MAIN_EFFECT.to_owned()));
             for name in names {
@@ -327,6 +358,11 @@ impl View {
             return Ok(Vec::new());
         }
         let job = self.job()?;
+        for (id, holder) in self.moved_entries(&job, &steps)? {
+            if own.iter().all(|(other, ..)| *other != id) {
+                own.push((id, &holder.step, holder.name.clone()));
+            }
+        }
         self.entries(&job, own.iter().map(|(id, ..)| id))?;
         let mut rewound = Vec::new();
         for (id, step, name) in own {
