@@ -98,7 +98,7 @@ export abstract class Channel<Message extends { type: string }> {
     return this.pending.size;
   }
 
-  /** Gives a message its `id` and sends it. Returns `undefined` if it is too large. */
+  /** Assigns an ID to a message and sends it. Returns `undefined` if it is too large. */
   protected exchange(
     message: { type: string; id: number } & Record<string, unknown>,
     terms: RequestTerms,
